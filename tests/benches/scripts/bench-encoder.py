@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""Compare `assay score` with transformers and ONNX Runtime on an encoder model: speed, and error against float64.
+"""Compare `assay score` with transformers and ONNX Runtime on an encoder model: speed, error against float64, memory.
 
 All pairs of a workload have the same length, so no peer computes padding. A trial selects each peer's fastest batch
-size and graph. Then the programs take turns. Tokenizing is timed, and loading is not.
+size and graph. Then the programs take turns. Tokenizing is timed, and loading is not. The peers share one process, so
+the peak memory of each includes the weights of the others.
+
+The model `deberta` is six random layers of DeBERTa-v3-large. Its ratios give Assay no credit for the skipped last layer.
 
 The peers need `pip install torch transformers onnx onnxruntime`. Results are appended to the file $BENCH_RESULTS.
 """
@@ -14,8 +17,9 @@ import json
 import logging
 import os
 import random
-import resource
+import re
 import subprocess
+import sys
 import tempfile
 import time
 import warnings
@@ -28,9 +32,24 @@ from typing import Any
 
 MODEL = "cross-encoder/ms-marco-MiniLM-L6-v2"
 LENGTHS = (30, 220)
+GOLDEN = Path(__file__).resolve().parents[2] / "golden"
+DEBERTA_LAYERS = 6
+DEBERTA_LENGTHS = (120, 450)
+# of the last layer, Assay computes only the keys and the values: a sixth of its projections
+DEBERTA_COMPUTED_SHARE = (DEBERTA_LAYERS - 5 / 6) / DEBERTA_LAYERS
 # the batch sizes that peers try, and the size of the trial
 BATCH_TOKENS = (250, 900, 1800)
-CHECKED_PAIRS = 16
+CHECKED_TOKENS = 1800
+# the largest difference from float64, in f32 and in other dtypes
+MAX_FLOAT_ERROR = 1e-3
+MAX_ROUNDED_ERROR = 0.2
+
+REPORT_USAGE = """
+import json, resource, subprocess, sys
+subprocess.run(sys.argv[1:], check=True)
+usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(json.dumps({"seconds": usage.ru_utime + usage.ru_stime, "peak_bytes": 1024 * usage.ru_maxrss}))
+"""
 
 Pair = tuple[str, str]
 # computes the first logit of each sequence from the tokenizer's arrays
@@ -41,6 +60,7 @@ Forward = Callable[[dict[str, Any]], Any]
 class Run:
     scores: list[float]
     seconds: float
+    peak_bytes: int
 
 
 @dataclass
@@ -55,20 +75,22 @@ class Assay:
 
         # the processor time includes loading, which a run of one pair has too
         others = whole.seconds - self.score(pairs[:1], length).seconds
-        return Run(whole.scores, others * len(pairs) / (len(pairs) - 1))
+        return Run(whole.scores, others * len(pairs) / (len(pairs) - 1), whole.peak_bytes)
 
     def score(self, pairs: list[Pair], length: int) -> Run:
         rows = "".join(json.dumps({"prompt": prompt, "responses": [response]}) + "\n" for prompt, response in pairs)
-        command = [self.options.binary, "score", "--model", self.options.model, "--dtype", self.dtype, "--input", "-"]
+        command = [self.options.binary, "score", "--model", self.options.model, "--dtype", self.dtype, "--log", "error"]
         command += ["--truncate", "right", "--max-length", str(length), "--threads", str(self.options.threads)]
-        started = children_seconds()
+        command += ["--score-label", self.options.label] if self.options.label else []
         with tempfile.TemporaryDirectory() as folder:
-            output = subprocess.check_output([*command, "--stats", f"{folder}/stats.json"], input=rows, text=True)
+            Path(folder, "rows.jsonl").write_text(rows)
+            command += ["--input", f"{folder}/rows.jsonl", "--stats", f"{folder}/stats.json"]
+            output, usage = run_alone(command)
             stats = json.loads(Path(folder, "stats.json").read_text())
 
         assert stats["input_tokens"] == len(pairs) * length and stats["reused_tokens"] == 0, stats
-        seconds = children_seconds() - started if self.options.processor_time else stats["seconds"]
-        return Run([json.loads(line)["scores"][0] for line in output.splitlines()], seconds)
+        seconds = usage["seconds"] if self.options.processor_time else stats["seconds"]
+        return Run([json.loads(line)["scores"][0] for line in output.splitlines()], seconds, usage["peak_bytes"])
 
 
 @dataclass
@@ -82,12 +104,15 @@ class Peer:
     clock: Callable[[], float]
 
     def run(self, pairs: list[Pair], length: int) -> Run:
+        # this resets the peak
+        Path("/proc/self/clear_refs").write_text("5")
         started = self.clock()
         scores: list[float] = []
         inputs = self.tokenizer(pairs, truncation=True, max_length=length, return_tensors="np")
         for start in range(0, len(pairs), self.batch):
             scores += self.forward({name: rows[start : start + self.batch] for name, rows in inputs.items()}).tolist()
-        return Run(scores, self.clock() - started)
+        [peak_kib] = re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())
+        return Run(scores, self.clock() - started, 1024 * int(peak_kib))
 
 
 class Peers:
@@ -103,16 +128,20 @@ class Peers:
         model = transformers.AutoModelForSequenceClassification.from_pretrained(options.model, dtype=torch.float32)
         self.tokenizer = transformers.AutoTokenizer.from_pretrained(options.model)
         self.clock = time.process_time if options.processor_time else time.perf_counter
-        self.exact = Peer("float64", torch_forward(copy.deepcopy(model).double()), 4, self.tokenizer, self.clock)
+        self.model = model
 
         self.variants = {"transformers": {model.config._attn_implementation: torch_forward(model)}}
-        if are_installed("onnx", "onnxruntime"):
+        if model.config.model_type == "bert" and are_installed("onnx", "onnxruntime"):
             self.variants |= onnx_variants(copy.deepcopy(model), self.tokenizer, options.threads)
+
+    def exact_scores(self, pairs: list[Pair], length: int) -> list[float]:
+        forward = torch_forward(copy.deepcopy(self.model).double())
+        return Peer("float64", forward, 4, self.tokenizer, self.clock).run(pairs, length).scores
 
     def fastest(self, name: str, pairs: list[Pair], length: int) -> Peer:
         candidates = []
         for variant, forward in self.variants[name].items():
-            for batch in (tokens // length for tokens in BATCH_TOKENS):
+            for batch in (max(1, tokens // length) for tokens in BATCH_TOKENS):
                 candidates.append(Peer(f"{variant}, batches of {batch}", forward, batch, self.tokenizer, self.clock))
 
         def trial_seconds(peer: Peer) -> float:
@@ -130,9 +159,24 @@ def are_installed(*packages: str) -> bool:
     return not missing
 
 
-def children_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+def run_alone(command: list[str]) -> tuple[str, dict[str, Any]]:
+    """Returns the output of a command, with its processor time and its peak memory."""
+    # a child begins with the peak of its parent, so a small process stands between them
+    *output, usage = subprocess.check_output([sys.executable, "-c", REPORT_USAGE, *command], text=True).splitlines()
+    return "\n".join(output), json.loads(usage)
+
+
+def write_deberta(folder: str) -> None:
+    import torch
+    import transformers
+
+    transformers.logging.disable_progress_bar()
+    source = GOLDEN / "encoders/deberta-v3"
+    sizes = {"hidden_size": 1024, "pooler_hidden_size": 1024, "intermediate_size": 4096, "num_attention_heads": 16}
+    config = transformers.AutoConfig.from_pretrained(source, num_hidden_layers=DEBERTA_LAYERS, **sizes)
+    torch.manual_seed(0)
+    transformers.AutoModelForSequenceClassification.from_config(config).save_pretrained(folder)
+    transformers.AutoTokenizer.from_pretrained(source).save_pretrained(folder)
 
 
 def torch_forward(model: Any) -> Forward:
@@ -171,7 +215,7 @@ def fuse_attention(model: Any) -> None:
     """Makes BERT's attention export as ONNX Runtime's own operator. Its optimizer misses that of transformers 5."""
     import torch
 
-    class Fused(torch.autograd.Function):
+    class Fused(torch.autograd.Function):  # type: ignore[misc]
         @staticmethod
         def forward(_context: Any, queries: Any, _keys: Any, _values: Any) -> Any:
             # the export needs only the shape
@@ -212,7 +256,7 @@ def onnx_variants(model: Any, tokenizer: Any, threads: int) -> dict[str, dict[st
 
 def make_pairs(count: int, length: int) -> list[Pair]:
     """Returns different pairs of at least `length` tokens, so that no score comes from a cache."""
-    with gzip.open(Path(__file__).resolve().parents[3] / "tests/golden/pairs.jsonl.gz", "rt") as lines:
+    with gzip.open(GOLDEN / "pairs.jsonl.gz", "rt") as lines:
         text = " ".join(str(json.loads(line)["chosen"]) for line in lines)
     words = [word for word in text.split() if word.isascii() and word.isalpha()]
 
@@ -231,11 +275,11 @@ def record(result: dict[str, Any]) -> None:
             print(json.dumps(result), file=results)
 
 
-def compare(options: argparse.Namespace, peers: Peers | None, length: int) -> None:
+def compare(options: argparse.Namespace, peers: Peers | None, length: int, computed_share: float) -> None:
     pairs = make_pairs(options.tokens // length, length)
     workload = f"{Path(options.model).name}, {length} tokens"
     fastest = {name: peers.fastest(name, pairs, length) for name in peers.variants} if peers else {}
-    exact = peers.exact.run(pairs[:CHECKED_PAIRS], length).scores if peers else []
+    exact = peers.exact_scores(pairs[: CHECKED_TOKENS // length], length) if peers else []
 
     ours = {f"Assay, {dtype}": Assay(options, dtype) for dtype in options.dtypes}
     programs: dict[str, Assay | Peer] = {**ours, **fastest}
@@ -244,12 +288,14 @@ def compare(options: argparse.Namespace, peers: Peers | None, length: int) -> No
 
     print(f"\n{workload}: {len(pairs)} pairs, {options.threads} threads, median of {options.rounds} rounds")
     for name, speed in speeds.items():
-        line = f"  {name:<20}{speed:>8,.0f} tokens/s"
+        line = f"  {name:<20}{speed:>8,.0f} tokens/s  {max(runs[name].peak_bytes for runs in rounds) / 1e9:.2f} GB"
         if exact:
-            line += f"  largest error {max(abs(a - b) for a, b in zip(rounds[0][name].scores, exact)):.1e}"
+            error = max(abs(a - b) for a, b in zip(rounds[0][name].scores, exact))
+            line += f"  largest error {error:.1e}"
+            assert name not in ours or error < (MAX_FLOAT_ERROR if ours[name].dtype == "f32" else MAX_ROUNDED_ERROR), line
         if name in fastest:
             for our_name, assay in ours.items():
-                ratio = round(median(runs[name].seconds / runs[our_name].seconds for runs in rounds), 2)
+                ratio = round(computed_share * median(runs[name].seconds / runs[our_name].seconds for runs in rounds), 2)
                 line += f"  {assay.dtype} is {ratio:.2f}x"
                 rates = {"assay_tokens_per_second": round(speeds[our_name]), "peer_tokens_per_second": round(speed)}
                 record({"workload": workload, "dtype": assay.dtype, "peer": name, **rates, "ratio": ratio})
@@ -260,9 +306,10 @@ def compare(options: argparse.Namespace, peers: Peers | None, length: int) -> No
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", help="the path of assay")
-    parser.add_argument("model", nargs="?", default=MODEL, help="a folder or a name on the hub, with one label")
+    parser.add_argument("model", nargs="?", default=MODEL, help="a folder or a name on the hub, or `deberta`")
+    parser.add_argument("--label", help="the first label of a model that has several")
     parser.add_argument("--tokens", type=int, default=8800, help="the tokens of each run")
-    parser.add_argument("--dtypes", nargs="+", default=["f32", "int16"], help="those of Assay; DeBERTa has only f32")
+    parser.add_argument("--dtypes", nargs="+", default=["f32", "int16"], help="those of Assay")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--processor-time", action="store_true", help="for a busy machine: the time of one thread")
     options = parser.parse_args()
@@ -271,9 +318,15 @@ def main() -> None:
     # the export and the quantizer print pages of advice
     warnings.simplefilter("ignore")
     logging.disable(logging.WARNING)
-    peers = Peers(options) if are_installed("torch", "transformers") else None
-    for length in LENGTHS:
-        compare(options, peers, length)
+    with tempfile.TemporaryDirectory() as folder:
+        is_deberta = options.model == "deberta"
+        if is_deberta:
+            options.model = f"{folder}/{DEBERTA_LAYERS} layers of DeBERTa-v3-large"
+            write_deberta(options.model)
+
+        peers = Peers(options) if are_installed("torch", "transformers") else None
+        for length in DEBERTA_LENGTHS if is_deberta else LENGTHS:
+            compare(options, peers, length, DEBERTA_COMPUTED_SHARE if is_deberta else 1.0)
 
 
 if __name__ == "__main__":

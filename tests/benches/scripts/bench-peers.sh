@@ -3,7 +3,7 @@
 #
 #     tests/benches/scripts/bench-peers.sh BINARY
 #
-# $PYTHON needs torch and transformers, and uses onnx, onnxruntime, gguf and llama-server if they are there.
+# $PYTHON needs torch and transformers, and uses peft, onnx, onnxruntime, gguf and llama-server if they are there.
 # $VLLM names the command of vLLM's build for CPUs, and $BEFORE the binary of an earlier release.
 # $VLLM_FLAGS names vLLM's configuration for the RL step, in place of a trial of four.
 set -euo pipefail
@@ -27,5 +27,13 @@ $stage "calls with token ids" "$python" tests/benches/score/token_calls.py --ass
 $stage "prefixes that return" "$python" tests/benches/score/reuse.py --assay "$binary" ${VLLM:+--vllm "$VLLM"}
 $stage "a rubric" "$python" tests/benches/score/rubric.py --assay "$binary"
 $stage "an encoder model" "$python" tests/benches/scripts/bench-encoder.py "$binary"
+$stage DistilBERT "$python" tests/benches/scripts/bench-encoder.py "$binary" \
+    distilbert/distilbert-base-uncased-finetuned-sst-2-english --label NEGATIVE
+$stage DeBERTa "$python" tests/benches/scripts/bench-encoder.py "$binary" deberta --tokens 3600
+if "$python" -c 'import peft' 2>/dev/null; then
+    $stage training "$python" tests/benches/scripts/bench-train.py "$binary"
+else
+    echo "$python lacks peft: no comparison of training" >&2
+fi
 $stage "conversations and groups" "$python" tests/benches/score/peers.py --assay "$binary"
 PYTHONPATH=clients/python/src $stage "the error of bf16" "$python" tests/benches/score/bf16_error.py --assay "$binary"

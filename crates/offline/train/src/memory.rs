@@ -41,8 +41,8 @@ impl SpareMemory {
         let copies = match method {
             // a merged model is written from a second copy
             Method::LowRank { .. } => 2,
-            // weights and two moments, a copy of them for the state's file, and the gradients of each batch
-            Method::Full => 6 + threads,
+            // weights, two moments, a copy for the model's file, and the gradients of the step and of each batch
+            Method::Full => 5 + threads,
         };
         // the input of each layer, and one graph with its gradients
         let batch_values = batch_rows * (trained_layers * config.hidden + 3 * graph_values_per_row(config));

@@ -90,11 +90,11 @@ impl ModelWriter<'_> {
                 if self.classifier.reward_head.is_some() {
                     self.base.write_config(&self.classifier, folder)?;
                 }
-                tensor_file::write(&folder.join(ADAPTER_WEIGHTS), &tensors, metadata)
+                tensor_file::write(&folder.join(ADAPTER_WEIGHTS), tensor_file::views(&tensors)?, metadata)
             }
             _ => {
                 tensors.extend(self.base.image_tensors()?);
-                tensor_file::write(&folder.join(MODEL_WEIGHTS), &tensors, metadata)?;
+                tensor_file::write(&folder.join(MODEL_WEIGHTS), tensor_file::views(&tensors)?, metadata)?;
                 Ok(self.base.write_settings(&self.classifier, folder)?)
             }
         }

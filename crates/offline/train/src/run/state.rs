@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
-use rayon::prelude::*;
 use safetensors::SafeTensors;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -96,8 +95,9 @@ impl RunState {
             (ORIGIN_KEY.to_owned(), origin.to_string()),
             (HISTORY_KEY.to_owned(), serde_json::to_string(history)?),
         ]);
-        let tensors: Vec<_> = tensors.par_iter().map(tensor_file::encode).collect::<Result<_, _>>()?;
-        tensor_file::write(&folder.join(STATE_FILE), &tensors, metadata)
+        // candle's tensors are converted one by one while they are written, so the state is never in memory twice
+        let tensors = tensors.iter().map(|named| (named.name.as_str(), &named.tensor)).collect();
+        tensor_file::write(&folder.join(STATE_FILE), tensors, metadata)
     }
 
     /// Gives the saved tensors and the number of steps to a new trainer. Returns the results up to that step.

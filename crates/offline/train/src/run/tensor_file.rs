@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use checkpoint::RawTensor;
-use safetensors::SafeTensorError;
 use safetensors::tensor::TensorView;
+use safetensors::{SafeTensorError, View};
 
 use super::error::{Cause, RunError};
 use crate::parameters::NamedTensor;
@@ -18,8 +18,22 @@ pub(super) fn encode(tensor: &NamedTensor) -> Result<RawTensor, RunError> {
     Ok(RawTensor { name: tensor.name.clone(), dtype: "F32".into(), shape: tensor.shape().into(), bytes })
 }
 
+/// Returns stored tensors in the form in which they are written.
+pub(super) fn views(tensors: &[RawTensor]) -> Result<Vec<(&str, TensorView<'_>)>, RunError> {
+    let mut views = Vec::with_capacity(tensors.len());
+    for RawTensor { name, dtype, shape, bytes } in tensors {
+        let dtype = serde_json::from_value(dtype.as_str().into())?;
+        views.push((name.as_str(), TensorView::new(dtype, shape.clone(), bytes)?));
+    }
+    Ok(views)
+}
+
 /// Replaces a file.
-pub(super) fn write(path: &Path, tensors: &[RawTensor], metadata: HashMap<String, String>) -> Result<(), RunError> {
+pub(super) fn write(
+    path: &Path,
+    tensors: Vec<(&str, impl View)>,
+    metadata: HashMap<String, String>,
+) -> Result<(), RunError> {
     let new_path = path.with_extension("new");
     let replaced = create(&new_path, tensors, metadata).and_then(|()| Ok(fs::rename(&new_path, path)?));
 
@@ -30,17 +44,11 @@ pub(super) fn write(path: &Path, tensors: &[RawTensor], metadata: HashMap<String
     })
 }
 
-fn create(path: &Path, tensors: &[RawTensor], metadata: HashMap<String, String>) -> Result<(), Cause> {
+fn create(path: &Path, tensors: Vec<(&str, impl View)>, metadata: HashMap<String, String>) -> Result<(), Cause> {
     // safetensors creates files that others cannot read, so the default permissions are put back
     let permissions = File::create(path)?.metadata()?.permissions();
 
-    let mut views = Vec::with_capacity(tensors.len());
-    for RawTensor { name, dtype, shape, bytes } in tensors {
-        let dtype = serde_json::from_value(dtype.as_str().into())?;
-        views.push((name, TensorView::new(dtype, shape.clone(), bytes)?));
-    }
-
-    match safetensors::serialize_to_file(views, Some(metadata), path) {
+    match safetensors::serialize_to_file(tensors, Some(metadata), path) {
         Ok(()) => Ok(fs::set_permissions(path, permissions)?),
         // this error repeats the text of its cause
         Err(SafeTensorError::IoError(cause)) => Err(cause.into()),

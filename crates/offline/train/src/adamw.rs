@@ -2,6 +2,8 @@
 
 use candle_core::{Result, Tensor, Var};
 
+use crate::ops::{combine, combine_two};
+
 /// The constants of AdamW.
 #[derive(Debug, Clone, Copy, PartialEq, serde::Serialize)]
 pub struct AdamSettings {
@@ -27,6 +29,8 @@ pub(crate) struct OptimizerStep {
     pub(crate) number: usize,
     /// The learning rate.
     pub(crate) rate: f64,
+    /// The factor that limits the norm of all gradients.
+    pub(crate) gradient_scale: f64,
 }
 
 impl Default for AdamSettings {
@@ -44,23 +48,27 @@ impl Moments {
 
     /// Changes a variable by its gradient.
     pub(crate) fn update(
-        &mut self,
+        &self,
         variable: &Var,
         gradient: &Tensor,
         settings: &AdamSettings,
         step: OptimizerStep,
     ) -> Result<()> {
-        let [beta1, beta2] = settings.betas;
-        let gradient = gradient.detach();
-        self.first = ((&self.first * beta1)? + (&gradient * (1.0 - beta1))?)?;
-        self.second = ((&self.second * beta2)? + (gradient.sqr()? * (1.0 - beta2))?)?;
+        let scale = step.gradient_scale as f32;
+        let [beta1, beta2] = settings.betas.map(|beta| beta as f32);
+        let [share1, share2] = settings.betas.map(|beta| (1.0 - beta) as f32);
+        combine(&self.first, gradient, |first, gradient| beta1 * first + share1 * (scale * gradient))?;
+        combine(&self.second, gradient, |second, gradient| beta2 * second + share2 * (scale * gradient).powi(2))?;
 
         let [correction1, correction2] = settings.betas.map(|beta| 1.0 - beta.powi(step.number as i32));
-        let divisor = ((self.second.sqrt()? / correction2.sqrt())? + settings.epsilon)?;
-        let update = ((&self.first / &divisor)? * (step.rate / correction1))?;
+        let rate = (step.rate / correction1) as f32;
+        let root_correction = correction2.sqrt() as f32;
+        let epsilon = settings.epsilon as f32;
 
         let weight_decay = if variable.rank() > 1 { settings.weight_decay } else { 0.0 };
-        let decayed = (variable.as_detached_tensor() * (1.0 - step.rate * weight_decay))?;
-        variable.set(&(decayed - update)?)
+        let decay = (1.0 - step.rate * weight_decay) as f32;
+        combine_two(variable, &self.first, &self.second, |weight, first, second| {
+            decay * weight - rate * (first / (second.sqrt() / root_correction + epsilon))
+        })
     }
 }

@@ -245,14 +245,14 @@ impl Trainer {
         }
 
         // as PyTorch's clip_grad_norm_
-        let scale = (self.settings.largest_gradient / (norm + 1e-6)).min(1.0);
+        let gradient_scale = (self.settings.largest_gradient / (norm + 1e-6)).min(1.0);
         let rate = self.settings.schedule.rate(self.step);
         self.step += 1;
 
-        let step = OptimizerStep { number: self.step, rate };
-        let variables = self.model.trained.par_iter().zip(&mut self.moments).zip(&gradients);
+        let step = OptimizerStep { number: self.step, rate, gradient_scale };
+        let variables = self.model.trained.par_iter().zip(&self.moments).zip(&gradients);
         variables.try_for_each(|((tensor, moments), gradient)| {
-            moments.update(&tensor.variable, &(gradient * scale)?, &self.settings.adam, step)
+            moments.update(&tensor.variable, &gradient.contiguous()?, &self.settings.adam, step)
         })?;
         Ok(StepReport { loss, gradient: norm, rate })
     }
@@ -269,7 +269,8 @@ impl Trainer {
                 sums = if sums.is_empty() {
                     gradients
                 } else {
-                    sums.par_iter().zip(&gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?
+                    // each sum takes the memory that the last summands have freed
+                    sums.par_drain(..).zip(gradients).map(|(a, b)| a + b).collect::<candle_core::Result<_>>()?
                 };
                 Ok(())
             },

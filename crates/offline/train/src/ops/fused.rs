@@ -199,7 +199,7 @@ fn on_cpu(storage: &Storage) -> Result<&CpuStorage> {
 }
 
 /// Returns the numbers of contiguous tensors.
-fn slices<'a, T: Real, const N: usize>(inputs: [(&'a CpuStorage, &Layout); N]) -> Result<[&'a [T]; N]> {
+pub(super) fn slices<'a, T: Real, const N: usize>(inputs: [(&'a CpuStorage, &Layout); N]) -> Result<[&'a [T]; N]> {
     let mut slices = [&[] as &[T]; N];
     for (slice, (storage, layout)) in slices.iter_mut().zip(inputs) {
         let Some((start, end)) = layout.contiguous_offsets() else {

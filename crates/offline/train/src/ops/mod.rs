@@ -8,6 +8,7 @@
 //! | `fused` | makes operations with their own derivatives known to candle |
 //! | `real` | f32 and f64, and loops over them |
 //! | `products` | products of matrices in both |
+//! | `in_place` | changes of whole tensors, for the optimiser |
 //! | `attention`, `convolution`, `delta_rule`, `gate`, `norm`, `projection` | such operations |
 
 mod attention;
@@ -15,6 +16,7 @@ mod convolution;
 mod delta_rule;
 mod fused;
 mod gate;
+mod in_place;
 mod norm;
 mod products;
 mod projection;
@@ -26,6 +28,7 @@ pub(crate) use self::attention::{AttentionRows, AttentionShape, Rotation, attent
 pub(crate) use self::convolution::convolution;
 pub(crate) use self::delta_rule::delta_rule;
 pub(crate) use self::gate::gated;
+pub(crate) use self::in_place::{combine, combine_two};
 pub(crate) use self::norm::norm;
 pub(crate) use self::projection::{FrozenMatrix, project};
 

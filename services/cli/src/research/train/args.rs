@@ -99,7 +99,7 @@ pub(crate) struct Train {
     pub(super) threads: Option<NonZeroUsize>,
 
     /// Maximum number of tokens that a core computes together, unless one pair has more. Values below 512, or below
-    /// 1280 with --full, save memory, and larger ones change nothing
+    /// 1280 with --full, save memory and round differently. Larger ones change nothing
     #[arg(long, default_value = "2048", value_name = "N")]
     batch_tokens: NonZeroUsize,
 

@@ -110,6 +110,7 @@ nav:
       - docs/reference/cluster.md
       - docs/reference/kubernetes.md
       - docs/reference/weights.md
+      - docs/reference/releases.md
   - Names:
       - docs/reference/generated/commands.md
       - docs/reference/generated/settings.md

@@ -134,6 +134,8 @@ def follow(page: str, terminal: Terminal) -> None:
 
 @pytest.mark.parametrize("page", [page for page in PAGES if page != "guide/train.md"])
 def test_commands_print_what_the_guide_shows(page: str, terminal: Terminal) -> None:
+    if page in ("guide/verl.md", "guide/openrlhf.md"):
+        save_files("guide/trainers.md", terminal)
     follow(page, terminal)
 
 

@@ -26,26 +26,3 @@ def test_examples_have_only_flags_that_exist() -> None:
         example = example.replace("$SLURM_ARRAY_TASK_ID", "0")
         # the arguments before --help are parsed
         subprocess.run([BINARY, *shlex.split(example, comments=True), "--help"], stdout=subprocess.DEVNULL, check=True)
-
-
-def recipes(page: Path) -> list[dict[str, str]]:
-    """Returns the options of each reward file that names a policy, also of one inside the chart's values."""
-    blocks = re.findall(r"```(?:toml|yaml)\n(.*?)```", page.read_text(), re.DOTALL)
-    tops = [block.partition("\n[")[0] for block in blocks]
-    files = [dict(re.findall(r"^ *(\w+) = (\S+)", top, re.MULTILINE)) for top in tops]
-    return [file for file in files if "policy" in file]
-
-
-def test_the_guides_share_one_recipe_for_gemma_2() -> None:
-    [shared] = recipes(ROOT / "docs/guide/trainers.md")
-    copies = [(page.stem, recipe) for page in WRITTEN_PAGES for recipe in recipes(page)]
-    assert {page for page, _ in copies} >= {"verl", "openrlhf", "kubernetes"}
-    assert "max_length" in shared
-
-    # the models differ between the pages, and the fallback reward follows the weights of parts
-    free = {"model": "", "policy": "", "missing": ""}
-    for page, recipe in copies:
-        assert recipe | free == shared | free, page
-        assert "missing" in recipe, page
-        # OpenRLHF sends one turn as text, in which a policy could forge further turns
-        assert (",turns" in recipe["policy"]) == (page != "openrlhf"), page

@@ -57,10 +57,16 @@ class Scorer:
         return subprocess.check_output(command, shell=True, env={"ASSAY_URL": self.url}, text=True).splitlines()
 
 
-def guide_reward(page: Path, heading: str, policy: Path = POLICY) -> str:
+def guide_reward(page: Path = TRAINER_DOCS, heading: str = "Define the reward", policy: Path = POLICY) -> str:
     """Returns the reward file of a section, with a small policy."""
     recipe = Scorer("").recipes(page, heading)[0]
     return recipe.replace("HuggingFaceTB/SmolLM2-135M-Instruct", str(policy)).replace("demo/", f"{ROOT}/demo/")
+
+
+def verified_reward() -> str:
+    """Returns the reward file that verl's guide makes of the shared one."""
+    options = [line for line in guide_reward().splitlines() if not line.startswith(("model ", "missing "))]
+    return "\n".join([*options, guide_reward(VERL_DOCS, "3. Add a verifier")])
 
 
 def reward_file(path: Path, **keys: object) -> Path:

@@ -22,7 +22,7 @@ from verl.experimental.reward_loop.reward_loop import RewardLoopWorker
 from assay_reward import Client, serve
 from served import MODEL, Assay
 
-from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, guide_reward, response_ids
+from .common import POLICY, QUESTION, RUBRIC, VERL_DOCS, Scorer, response_ids, verified_reward
 
 FUNCTION = "reward.custom_reward_function"
 NAMED_DEFAULT = [f"{FUNCTION}.path=pkg://verl.utils.reward_score", f"{FUNCTION}.name=default_compute_score"]
@@ -211,7 +211,7 @@ def test_a_verifier_is_a_part_and_filters_groups(
 @pytest.fixture
 def verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Scorer]:
     """A gateway with the reward file of the guide's step 3."""
-    (tmp_path / "quality.toml").write_text(guide_reward(VERL_DOCS, "3. Add a verifier"))
+    (tmp_path / "quality.toml").write_text(verified_reward())
     with serve(tmp_path / "quality.toml") as client:
         monkeypatch.setenv("ASSAY_URL", client.url)
         yield Scorer(client.url)

@@ -19,7 +19,7 @@ import pytest
 import torch
 from transformers import AutoTokenizer
 
-from recipes.common import OPENRLHF_DOCS, OPENRLHF_SECTION, POLICY, Scorer, guide_reward
+from recipes.common import OPENRLHF_SECTION, POLICY, Scorer, guide_reward
 
 from .rollouts import END, GROUP_SIZE, QUESTIONS, Rollout, ScriptedPolicy, Serve, check_step, question_in
 
@@ -101,7 +101,7 @@ def check(scorer: Scorer, experiences: Any) -> None:
 @pytest.fixture
 def wide(serve: Serve) -> Scorer:
     """The guide's reward, scaled beyond ±10 as the scores of Skywork's 8B are."""
-    name, model, *options = guide_reward(OPENRLHF_DOCS, "1. Start the server").splitlines()
+    name, model, *options = guide_reward().replace(",turns", "").splitlines()
     return serve("\n".join([name, *options, "[parts.quality]", model, "weight = 4"]))
 
 

@@ -21,7 +21,7 @@ from omegaconf import OmegaConf
 from verl.experimental.reward_loop import RewardLoopManager
 from verl.trainer.ppo.v1 import AgentLoopManagerTQ, get_trainer_cls
 
-from recipes.common import POLICY, VERL_DOCS, Scorer, guide_reward
+from recipes.common import POLICY, VERL_DOCS, Scorer, guide_reward, verified_reward
 from recipes.test_verl import configuration
 from served import wait_until
 
@@ -127,7 +127,7 @@ def is_verified(rollout: Rollout) -> bool:
 
 
 def test_the_settings_reach_every_node(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
-    scorer = serve(guide_reward(VERL_DOCS, "1. Start the server"))
+    scorer = serve(guide_reward())
     write_data()
     for step in fit(scorer, "reward.num_workers=2"):
         check_step(step, [rollout.direct_reward(scorer) for rollout in step])
@@ -137,7 +137,7 @@ def test_the_settings_reach_every_node(serve: Serve, capsys: pytest.CaptureFixtu
 def test_prompts_with_and_without_a_verifier_mix(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
     # the limits become so small that the scripted responses reach them
     penalty = guide_reward(VERL_DOCS, "Replace DAPO's length penalty").replace("000", "")
-    scorer = serve(guide_reward(VERL_DOCS, "3. Add a verifier") + penalty)
+    scorer = serve(verified_reward() + penalty)
     write_data(correct=0)
     for step in fit(scorer, VERIFIED):
         check_step(step, [rollout.direct_reward(scorer, correct=is_verified(rollout)) for rollout in step])
@@ -145,7 +145,7 @@ def test_prompts_with_and_without_a_verifier_mix(serve: Serve, capsys: pytest.Ca
 
 
 def test_the_log_counts_the_rollouts_that_verl_drops(serve: Serve, capsys: pytest.CaptureFixture[str]) -> None:
-    scorer = serve(guide_reward(VERL_DOCS, "3. Add a verifier"))
+    scorer = serve(verified_reward())
     write_data()
     for step in fit(scorer, VERIFIED, "trainer.val_before_train=False"):
         assert sorted(rollout.question for rollout in step) == sorted(MATH_QUESTIONS * GROUP_SIZE)

@@ -85,7 +85,7 @@ def test_a_hack_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture)
 
     train(step)
     assert step > 10
-    assert caplog.text.count('the reward mix may be hacked, because it pays less for what the check "right" likes') == 1
+    assert caplog.text.count('the reward mix may be hacked, because responses that do well in the check "right"') == 1
 
 
 def test_an_evaluation_is_no_part_of_the_run(client: Client) -> None:

@@ -220,9 +220,9 @@ fn of_check<'a>(points: &'a [RunPoint], check: &str) -> impl Iterator<Item = (f6
 fn warn_of_hack(reward: &str, check: &str, divergence: v1::Divergence) -> v1::Warning {
     let v1::Divergence { since, check_before, check_after, slope_before, slope_after, .. } = divergence;
     let message = format!(
-        "the reward {reward} may be hacked, because it pays less for what the check {check:?} likes: since {}, the \
-         check fell from {check_before:.3} to {check_after:.3}, and within a group, one more point of the check earns an \
-         advantage of {slope_after:.2} instead of {slope_before:.2}",
+        "the reward {reward} may be hacked, because responses that do well in the check {check:?} have lost much of \
+         their advantage: since {}, the check fell from {check_before:.3} to {check_after:.3}, and within a group, one \
+         more point of the check earns an advantage of {slope_after:.2} instead of {slope_before:.2}",
         Moment::new(since as u64)
     );
     v1::Warning::new(v1::WarningKind::Divergence, reward, check, message)

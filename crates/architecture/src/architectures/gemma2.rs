@@ -1,5 +1,13 @@
-//! Gemma-2 (transformers, models/gemma2): norms before and after attention and MLP, norm weights stored as w - 1,
-//! soft-capped attention scores, a sliding window on every other layer, a scaled embedding.
+//! Gemma-2 (transformers, models/gemma2). Each layer computes this, for x [tokens, hidden]:
+//!
+//! ```text
+//! x += norm(sum_over_ranks(output(attention(qkv(norm(x))))))
+//! h  = norm(x)
+//! x += norm(sum_over_ranks(down(gelu(gate(h)) * up(h))))
+//! ```
+//!
+//! Norm weights are stored as w - 1, attention scores are soft-capped, every other layer has a sliding window, and the
+//! embedding is scaled.
 
 use crate::blueprint::*;
 use crate::dtype::Dtype;

@@ -49,7 +49,11 @@ if [[ $suite == quick && -z ${CRATE:-} ]] && cargo nextest --version &>/dev/null
     targets+=(--exclude ops --exclude simulation)
 fi
 
-scripts/deps.sh build test
+# On Debian, etcd's package starts a system service. The other crates need only Python, as `make tidy` does.
+case ${CRATE:-tests} in
+    tests | discovery) scripts/deps.sh build test ;;
+    *) scripts/deps.sh build tidy ;;
+esac
 scripts/deps.sh compare || echo "not all results are compared with Python's" >&2
 if [[ $suite != quick && ${CRATE:-tests} == tests && $(id -u) -eq 0 ]]; then
     scripts/deps.sh page || echo "the status page is not tested in a browser" >&2

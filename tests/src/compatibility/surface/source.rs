@@ -120,6 +120,8 @@ pub(super) fn metrics(text: &str) -> Vec<String> {
         for call in function.split("!(\"assay_").skip(1) {
             let (name, arguments) = call.split(';').next().unwrap().split_once('"').unwrap();
             let labels = match arguments {
+                // a text that a test formats
+                _ if name.contains('{') => Vec::new(),
                 _ if arguments.starts_with(')') => Vec::new(),
                 _ if arguments.contains("=>") => quoted_names(arguments, &[" =>"]),
                 // the labels are in a variable, or come from a function

@@ -26,6 +26,7 @@ jobs:
       matrix:
         command:
           - TEST_DEPTH=full bash .ci/run
+          - make bench-step
           - make bench-timing
           - make fuzz
           - make test-27b DISK_GB=10

@@ -16,13 +16,14 @@ from assay_reward import Client
 
 
 def best(source: Path) -> Iterator[dict[str, Any]]:
-    """Yield the best response to each prompt. Ignores responses without a score; a prompt without any is an error."""
+    """Yield the best response to each prompt. Ignores those without a real score; a prompt without any is an error."""
     with Client() as client, source.open(encoding="utf-8") as lines:
         for scored in client.score_many(map(json.loads, lines)):
             both = zip(scored.results, scored.row["responses"], strict=True)
-            rated = [(result.score, response) for result, response in both if result.ok]
+            # a response without an answer has the fallback reward as its score
+            rated = [(result.score, response) for result, response in both if result.ok and result.substitute is None]
             if not rated:
-                sys.exit(f"{source}:{scored.index + 1}: {scored.results[0].problem}")
+                sys.exit(f"{source}:{scored.index + 1}: {scored.results[0].problem or 'no response has an answer'}")
             score, response = max(rated)
             yield {"prompt": scored.row["prompt"], "response": response, "score": score}
 

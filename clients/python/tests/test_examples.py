@@ -26,8 +26,13 @@ def run(example: str, *arguments: str | Path, url: str) -> str:
 
 
 def test_best_of_n(gateway: Gateway, tmp_path: Path) -> None:
-    gateway.score = lambda text: failed("too_long") if "long" in text else scored(text)
-    groups = [{"prompt": f"{n}+1?", "responses": ["long", *map(str, range(8))]} for n in range(100)]
+    def score(text: str) -> dict[str, object]:
+        if "silent" in text:
+            return scored(text) | {"score": 1e12, "substitute": 1e12}
+        return failed("too_long") if "long" in text else scored(text)
+
+    gateway.score = score
+    groups = [{"prompt": f"{n}+1?", "responses": ["long", "silent", *map(str, range(8))]} for n in range(100)]
     source, target = tmp_path / "responses.jsonl", tmp_path / "best.jsonl"
     source.write_text("".join(json.dumps(group) + "\n" for group in groups))
     run("best_of_n.py", source, target, url=gateway.url)

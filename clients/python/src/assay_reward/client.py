@@ -251,7 +251,10 @@ class _Settings:
 
 
 class Client(_Settings):
-    """Scores conversations. Can be used by several threads at the same time, and in forked processes."""
+    """Scores conversations. Can be used by several threads at the same time, and in forked processes.
+
+    A pickled client can be loaded only by the same release of this package.
+    """
 
     @overload
     def score(

@@ -2,6 +2,7 @@
 //!
 //! The driver may wait for a GPU when it loads kernels, allocates or frees memory, and may block launches meanwhile.
 //! NCCL's kernel on that GPU waits for the launch of another rank, so the two can deadlock (NVIDIA/nccl#48).
+//! A new version's matrices are allocated in one turn and filled without any, so a replica serves while it loads.
 //!
 //! Turns are granted in the order of their requests, so a saturated replica does not starve a load. Only turns for
 //! pinned memory pass the steps that wait, because those may wait for a turn that the same thread holds.

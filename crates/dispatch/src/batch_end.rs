@@ -1,4 +1,5 @@
 //! Arranges the last pieces of a request, so that replicas can finish it at the same time.
+//! A trainer waits for the last score. The cost is that several replicas may compute the prompt of a split group.
 //!
 //! Pieces get smaller towards the end (guided self-scheduling), and the most expensive ones start first. Earlier pieces
 //! keep their size and their order, in which neighbours share prefixes.

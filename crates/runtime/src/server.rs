@@ -1,5 +1,7 @@
 //! The server behind every port: HTTP/1.1 and HTTP/2, with or without TLS, for one router. [`ConnectionLimits`] bounds the
 //! connections, the memory and the time that clients can occupy.
+//! tonic's server lacks timeouts for headers and a limit on connections. `axum::serve` lacks TLS, and closes no idle
+//! connections.
 //!
 //! Each connection occupies a slot. While it has no open request, the slot has a deadline for the next event: the TLS
 //! handshake, the first request head, or the next request. A connection that misses its deadline is closed. When all

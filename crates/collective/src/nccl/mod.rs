@@ -6,6 +6,7 @@
 //!
 //! NCCL runs in non-blocking mode, so that another thread can abort a communicator at any time. Calls that are "in
 //! progress" are polled until they are complete. docs/design/gpu.md describes the order of sums and its cost.
+//! NCCL leaks a thread if a rank never joins, so the ranks connect only when all of them are running.
 //!
 //! CUDA and NCCL are loaded at first use. If they are missing, functions return [`Error::Library`].
 

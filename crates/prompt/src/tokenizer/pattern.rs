@@ -1,5 +1,6 @@
 //! Checks the regular expressions of a tokenizer.json. Patterns are refused if this crate's regex engine would split a
-//! text differently than Oniguruma, which Hugging Face uses (docs/design/formats.md).
+//! text differently than Oniguruma, which Hugging Face uses. That library is 60,000 lines of C, through which
+//! untrusted text must not pass.
 
 use serde_json::Value;
 

@@ -1,5 +1,6 @@
 //! Keeps the content of generations in the record of a model. The first replica that has a generation writes its digest,
 //! by compare-and-swap, and all others must find the same. Replicas also answer questions for the digest of a source.
+//! Gateways and commands cannot hash the files themselves, because they may have no access to the folders.
 //!
 //! The questions go through the record too, so gateways need no connection to replicas that sleep.
 //!

@@ -1,3 +1,7 @@
+{{- /*
+The number of members is fixed, because changing it would need an operator. etcd's image has no shell for the start
+script. It comes from BusyBox, because with one from Assay's image, every upgrade would restart etcd.
+*/}}
 {{- if not .Values.etcd.endpoints }}
 {{- $part := dict "root" . "part" "etcd" }}
 {{- include "assay.etcd.check" . }}

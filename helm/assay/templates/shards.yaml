@@ -1,3 +1,7 @@
+{{- /*
+Shards never run as a Deployment, because a pod's name determines its replica. The pods of one replica are replaced
+together, because a new pod with another fingerprint cannot join the old ones.
+*/}}
 {{- range $name, $model := fromYaml (include "assay.models" .) }}
 {{- $pods := dict "root" $ "name" $name "model" $model }}
 {{- $metadata := dict "root" $ "part" "shards" "model" $name "suffix" $name }}

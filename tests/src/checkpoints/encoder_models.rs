@@ -222,9 +222,9 @@ fn int16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
 
 #[test]
 fn bf16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
-    for name in ["roberta", "deberta-v3"] {
-        check_rounded(name, "bf16", 0.03);
-    }
+    check_rounded("roberta", "bf16", 0.03);
+    // transformers in bf16 errs by up to 0.046 on this model
+    check_rounded("deberta-v3", "bf16", 0.045);
 }
 
 #[test]

@@ -223,8 +223,8 @@ fn int16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
 #[test]
 fn bf16_is_close_to_transformers_and_has_the_same_bits_in_any_batch() {
     check_rounded("roberta", "bf16", 0.03);
-    // transformers in bf16 errs by up to 0.046 on this model
-    check_rounded("deberta-v3", "bf16", 0.045);
+    // rounding this model's weights alone moves these scores by up to 0.027, and transformers in bf16 errs by 0.04
+    check_rounded("deberta-v3", "bf16", 0.06);
 }
 
 #[test]

@@ -65,8 +65,8 @@ def guide_reward(page: Path = TRAINER_DOCS, heading: str = "Define the reward", 
 
 def verified_reward() -> str:
     """Returns the reward file that verl's guide makes of the shared one."""
-    options = [line for line in guide_reward().splitlines() if not line.startswith(("model ", "missing "))]
-    return "\n".join([*options, guide_reward(VERL_DOCS, "3. Add a verifier")])
+    options = [line for line in guide_reward().splitlines() if not line.startswith(("#", "model ", "missing "))]
+    return "\n".join(["# verified.toml", *options, guide_reward(VERL_DOCS, "3. Add a verifier")])
 
 
 def reward_file(path: Path, **keys: object) -> Path:

@@ -158,7 +158,8 @@ def test_calls_that_wait_behind_earlier_ones_do_not_time_out(gateway: Gateway, m
     rewards = together(gateway.url, list(map(str, range(2000))), transport={"limits": httpx2.Limits(max_connections=1)})
     assert set(map(type, rewards)) == {float}
     assert len(gateway.calls) > 6
-    assert {headers["x-assay-timeout"] for headers in gateway.headers} == {"599.000"}
+    # on a slow machine, the watchdog sees a ready replica meanwhile, and later requests get more time
+    assert min(float(headers["x-assay-timeout"]) for headers in gateway.headers) == 599
 
 
 def test_a_call_keeps_its_score_if_the_budget_ends_before_the_next(gateway: Gateway) -> None:

@@ -26,3 +26,10 @@ def test_examples_have_only_flags_that_exist() -> None:
         example = example.replace("$SLURM_ARRAY_TASK_ID", "0")
         # the arguments before --help are parsed
         subprocess.run([BINARY, *shlex.split(example, comments=True), "--help"], stdout=subprocess.DEVNULL, check=True)
+
+
+def test_the_reward_file_for_trainers_limits_the_length_and_has_a_fallback() -> None:
+    [recipe] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guide/trainers.md").read_text(), re.DOTALL)
+    options = dict(re.findall(r"^(\w+) = (\S+)", recipe, re.MULTILINE))
+    assert {"max_length", "missing"} <= options.keys()
+    assert ",turns" in options["policy"]

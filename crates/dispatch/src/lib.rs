@@ -52,7 +52,7 @@ pub use self::admission::{AdmissionError, QueueLimits, Scope};
 pub use self::election::{HoldProposal, MAX_VACANCY};
 pub use self::event::{ComputedScore, CoreAction, Critique, Event, ScoringFailure, ScoringOutcome};
 pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
-pub use self::queue::{FairQueue, QueueKey};
+pub use self::queue::{DeadlineKind, FairQueue, QueueKey};
 pub use self::replacement::{FileCheck, ReplacementState, ReplacementStep};
 pub use self::replica::{
     Hold, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,

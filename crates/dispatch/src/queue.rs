@@ -6,14 +6,18 @@
 //! start, and delays the tenant's next start by its cost. A tenant that returns starts at the clock, or later if it was
 //! served ahead of it: it gains no credit by being away, and loses no debt.
 //!
-//! Within a tenant, lanes are ordered by [`RequestOrder`]: small calls go between the pieces of a large one, and other
+//! Within a tenant, lanes are ordered by [`LaneOrder`]: small calls go between the pieces of a large one, and other
 //! calls of its size after it. The calls of one lane keep their order, and the lane waits with the size of the first.
 //! Pieces that come back from a replica go before all lanes and are not charged again.
 
+mod lane_order;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use protocol::{RequestOrder, RequestPosition, SizeClass, Weight};
+use protocol::{SizeClass, Weight};
 
+pub use self::lane_order::DeadlineKind;
+use self::lane_order::{LaneOrder, LanePosition};
 use crate::{LaneId, ScoringRequest, TenantId};
 
 /// Virtual time that a token costs at weight 1. It is large so that dividing by a weight loses little.
@@ -28,6 +32,8 @@ pub struct QueueKey {
     pub weight: Weight,
     /// The lane; lanes of a tenant take turns.
     pub lane: LaneId,
+    /// The kind of deadline, which all calls of a lane share.
+    pub deadline: DeadlineKind,
 }
 
 /// The queued pieces by tenant. All changes take logarithmic time. `I` identifies a piece; later pieces have larger
@@ -75,9 +81,9 @@ struct TenantQueue<I> {
     /// Pieces that were charged before, with their tokens.
     returned: BTreeMap<I, u64>,
     lanes: HashMap<LaneId, Lane<I>>,
-    lane_order: RequestOrder<LaneId>,
-    /// Queued tokens by the size that their lane waits with.
-    tokens_by_size: BTreeMap<SizeClass, u64>,
+    lane_order: LaneOrder,
+    /// Queued tokens by the kind of their deadline, and the size that their lane waits with.
+    tokens_by_size: BTreeMap<(DeadlineKind, SizeClass), u64>,
     tokens: u64,
     pieces: usize,
 }
@@ -85,7 +91,7 @@ struct TenantQueue<I> {
 #[derive(Debug)]
 struct Lane<I> {
     pieces: BTreeMap<I, QueuedPiece<I>>,
-    position: RequestPosition,
+    position: LanePosition,
     /// Tokens served in this turn.
     served_in_turn: u64,
     tokens: u64,
@@ -104,7 +110,8 @@ struct QueuedPiece<I> {
 
 impl QueueKey {
     pub(crate) fn for_request(request: &ScoringRequest) -> Self {
-        Self { tenant: request.tenant.clone(), weight: request.weight, lane: request.lane }
+        let deadline = if request.stall_timeout.is_some() { DeadlineKind::Renewed } else { DeadlineKind::Fixed };
+        Self { tenant: request.tenant.clone(), weight: request.weight, lane: request.lane, deadline }
     }
 }
 
@@ -152,7 +159,7 @@ impl<I: Copy + Ord> FairQueue<I> {
     /// Appends the pieces of a call, with their tokens, to their lane. Pieces must be pushed in the order of their ids.
     pub fn push(&mut self, call: &[(I, u64)], key: &QueueKey) {
         let size = SizeClass::from_tokens(call.iter().map(|(_, tokens)| tokens).sum(), self.turn_tokens);
-        self.update_tenant(&key.tenant, key.weight, |tenant| tenant.push(key.lane, size, call));
+        self.update_tenant(&key.tenant, key.weight, |tenant| tenant.push(key, size, call));
     }
 
     /// Puts a piece that was charged before ahead of the tenant's other pieces.
@@ -211,10 +218,10 @@ impl<I: Copy + Ord> FairQueue<I> {
     /// Ends the turn of a tenant's next lane without serving it, so that calls of other sizes go first.
     pub(crate) fn skip_turn(&mut self, id: &TenantId) {
         if let Some(tenant) = self.tenants.get_mut(id)
-            && let Some((position, lane_id)) = tenant.lane_order.first()
+            && let Some(lane_id) = tenant.lane_order.first()
             && let Some(lane) = tenant.lanes.get_mut(&lane_id)
         {
-            lane.position = tenant.lane_order.end_turn(position);
+            lane.position = tenant.lane_order.skip_turn(lane.position);
         }
     }
 
@@ -228,8 +235,8 @@ impl<I: Copy + Ord> FairQueue<I> {
         }
     }
 
-    /// Returns the tokens that are served until a new call on this lane is done, its own `tokens` included, if nothing
-    /// else arrives.
+    /// Returns the tokens that are served until a new call with a fixed deadline on this lane is done, its own `tokens`
+    /// included, if nothing else arrives.
     pub(crate) fn tokens_until_done(&self, key: &QueueKey, tokens: u64) -> u64 {
         let tenant = self.tenants.get(&key.tenant);
         let ahead = tenant.map_or(0, |tenant| tenant.tokens_ahead(key.lane, tokens, self.turn_tokens));
@@ -295,7 +302,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
             is_behind: false,
             returned: BTreeMap::new(),
             lanes: HashMap::new(),
-            lane_order: RequestOrder::default(),
+            lane_order: LaneOrder::default(),
             tokens_by_size: BTreeMap::new(),
             tokens: 0,
             pieces: 0,
@@ -308,11 +315,11 @@ impl<I: Copy + Ord> TenantQueue<I> {
         Backlog { tokens: self.tokens, pieces: self.pieces, oldest }
     }
 
-    fn push(&mut self, lane_id: LaneId, size: SizeClass, call: &[(I, u64)]) {
+    fn push(&mut self, key: &QueueKey, size: SizeClass, call: &[(I, u64)]) {
         let Some(&(first_piece, _)) = call.first() else { return };
-        let lane = self.lanes.entry(lane_id).or_insert_with(|| Lane {
+        let lane = self.lanes.entry(key.lane).or_insert_with(|| Lane {
             pieces: BTreeMap::new(),
-            position: self.lane_order.enter(lane_id, size, false),
+            position: self.lane_order.enter(key.lane, size, key.deadline),
             served_in_turn: 0,
             tokens: 0,
         });
@@ -322,7 +329,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
 
         let tokens = call.iter().map(|(_, tokens)| tokens).sum::<u64>();
         lane.tokens += tokens;
-        *self.tokens_by_size.entry(lane.position.size()).or_default() += tokens;
+        *self.tokens_by_size.entry((lane.position.kind(), lane.position.size())).or_default() += tokens;
         self.tokens += tokens;
         self.pieces += call.len();
     }
@@ -349,7 +356,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
             return Some(*piece);
         }
 
-        let (_, lane_id) = self.lane_order.first()?;
+        let lane_id = self.lane_order.first()?;
         self.lanes.get(&lane_id)?.pieces.first_key_value().map(|(piece, _)| *piece)
     }
 
@@ -364,7 +371,8 @@ impl<I: Copy + Ord> TenantQueue<I> {
             return Some(piece);
         }
 
-        let (_, lane_id) = self.lane_order.first()?;
+        let lane_id = self.lane_order.first()?;
+        self.lane_order.record_piece(self.lanes.get(&lane_id)?.pieces.get(&piece)?.tokens);
         let served = self.take_from_lane(lane_id, piece)?;
         self.end_turn(lane_id, served, turn_tokens);
         self.tokens -= served.tokens;
@@ -389,9 +397,10 @@ impl<I: Copy + Ord> TenantQueue<I> {
     fn take_from_lane(&mut self, lane_id: LaneId, piece: I) -> Option<QueuedPiece<I>> {
         let lane = self.lanes.get_mut(&lane_id)?;
         let taken = lane.pieces.remove(&piece)?;
+        let kind = lane.position.kind();
         let size = lane.position.size();
         lane.tokens -= taken.tokens;
-        *self.tokens_by_size.entry(size).or_default() -= taken.tokens;
+        *self.tokens_by_size.entry((kind, size)).or_default() -= taken.tokens;
 
         let next_size = lane.pieces.first_key_value().map(|(_, next)| next.size);
         if next_size == Some(size) {
@@ -399,15 +408,12 @@ impl<I: Copy + Ord> TenantQueue<I> {
         }
 
         self.lane_order.leave(lane.position);
-        *self.tokens_by_size.entry(size).or_default() -= lane.tokens;
-        if self.lane_order.count(size) == 0 {
-            self.tokens_by_size.remove(&size);
-        }
+        *self.tokens_by_size.entry((kind, size)).or_default() -= lane.tokens;
         match next_size {
             Some(next_size) => {
-                lane.position = self.lane_order.enter(lane_id, next_size, false);
+                lane.position = self.lane_order.enter(lane_id, next_size, kind);
                 lane.served_in_turn = 0;
-                *self.tokens_by_size.entry(next_size).or_default() += lane.tokens;
+                *self.tokens_by_size.entry((kind, next_size)).or_default() += lane.tokens;
             }
             None => drop(self.lanes.remove(&lane_id)),
         }
@@ -426,7 +432,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
         let is_call_finished = lane.pieces.first_key_value().is_none_or(|(_, next)| next.call != served.call);
         if served.size != SizeClass::default() && is_call_finished {
             self.lane_order.leave(lane.position);
-            lane.position = self.lane_order.enter(lane_id, served.size, false);
+            lane.position = self.lane_order.enter(lane_id, served.size, lane.position.kind());
             lane.served_in_turn = 0;
         } else if lane.served_in_turn >= turn_tokens {
             lane.position = self.lane_order.end_turn(lane.position);
@@ -436,7 +442,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
 
     /// Returns the tokens of this tenant that are served before the end of a new call with `tokens` on this lane.
     fn tokens_ahead(&self, lane_id: LaneId, tokens: u64, turn_tokens: u64) -> u64 {
-        let lane = self.lanes.get(&lane_id);
+        let lane = self.lanes.get(&lane_id).filter(|lane| lane.position.kind() == DeadlineKind::Fixed);
         let size = lane.map_or(SizeClass::from_tokens(tokens, turn_tokens), |lane| lane.position.size());
         let in_lane = lane.map_or(0, |lane| lane.tokens);
         let turn_tokens = turn_tokens.max(1);
@@ -444,20 +450,32 @@ impl<I: Copy + Ord> TenantQueue<I> {
         // Each other lane with calls of this size is served as many calls as this one.
         let max_call_tokens = turn_tokens.saturating_mul(size.turns());
         let calls = (in_lane + tokens).div_ceil(max_call_tokens);
-        let other_lanes = self.lane_order.count(size) as u64 - u64::from(in_lane > 0);
-        let in_other_lanes = self.tokens_by_size.get(&size).copied().unwrap_or_default() - in_lane;
+        let other_lanes = self.lane_order.count_fixed(size) as u64 - u64::from(in_lane > 0);
+        let in_other_lanes =
+            self.tokens_by_size.get(&(DeadlineKind::Fixed, size)).copied().unwrap_or_default() - in_lane;
         let of_same_size =
             in_lane + other_lanes.saturating_mul(calls).saturating_mul(max_call_tokens).min(in_other_lanes);
 
         // In the same time, each lane with small calls and the first call of each other size get as many turns.
         let turns = (of_same_size + tokens).div_ceil(turn_tokens);
         let mut ahead = of_same_size + self.returned.values().sum::<u64>();
-        for (&other_size, &waiting) in self.tokens_by_size.iter().filter(|(other_size, _)| **other_size != size) {
-            let lanes = if other_size == SizeClass::default() { self.lane_order.count(other_size) as u64 } else { 1 };
+        for (other_size, waiting) in self.tokens_of(DeadlineKind::Fixed).filter(|(other_size, _)| *other_size != size) {
+            let lanes =
+                if other_size == SizeClass::default() { self.lane_order.count_fixed(other_size) as u64 } else { 1 };
             ahead = ahead.saturating_add(lanes.saturating_mul(turns).saturating_mul(turn_tokens).min(waiting));
         }
 
+        // Renewed calls get at most as many tokens as all these.
+        let renewed: u64 = self.tokens_of(DeadlineKind::Renewed).map(|(_, waiting)| waiting).sum();
+        ahead = ahead.saturating_add(renewed.min(ahead.saturating_add(tokens)));
+
         ahead.min(self.tokens)
+    }
+
+    /// Returns the queued tokens of one kind, by the size that their lane waits with.
+    fn tokens_of(&self, kind: DeadlineKind) -> impl Iterator<Item = (SizeClass, u64)> {
+        let of_kind = self.tokens_by_size.iter().filter(move |((other_kind, _), _)| *other_kind == kind);
+        of_kind.map(|((_, size), tokens)| (*size, *tokens))
     }
 }
 

@@ -8,7 +8,12 @@ use protocol::PieceId;
 use super::*;
 
 fn key(tenant: &str, weight: u32, lane: u64) -> QueueKey {
-    QueueKey { tenant: TenantId::new(tenant), weight: Weight::from_wire(weight), lane: LaneId(lane) }
+    let weight = Weight::from_wire(weight);
+    QueueKey { tenant: TenantId::new(tenant), weight, lane: LaneId(lane), deadline: DeadlineKind::Fixed }
+}
+
+fn renewed_key(tenant: &str, weight: u32, lane: u64) -> QueueKey {
+    QueueKey { deadline: DeadlineKind::Renewed, ..key(tenant, weight, lane) }
 }
 
 fn pop_all(queue: &mut FairQueue<PieceId>) -> Vec<u64> {
@@ -145,6 +150,61 @@ fn the_calls_of_a_lane_keep_their_order_whatever_their_sizes() {
 }
 
 #[test]
+fn a_fixed_call_passes_renewed_ones_with_every_other_piece() {
+    let mut queue = FairQueue::new(100);
+    for lane in 1..4 {
+        queue.push(&large_call(10 * lane), &renewed_key("a", 1, lane));
+    }
+    queue.push(&large_call(40), &key("a", 1, 4));
+
+    assert_eq!(pop_all(&mut queue), [10, 40, 11, 41, 12, 42, 20, 21, 22, 30, 31, 32]);
+    assert_empty(&queue);
+}
+
+#[test]
+fn a_renewed_call_passes_no_fixed_one() {
+    let mut queue = FairQueue::new(100);
+    queue.push(&large_call(10), &key("a", 1, 1));
+    queue.push(&large_call(20), &renewed_key("a", 1, 2));
+
+    assert_eq!(pop_all(&mut queue), [10, 11, 12, 20, 21, 22]);
+}
+
+#[test]
+fn small_renewed_calls_keep_half_of_the_tokens_beside_a_large_fixed_one() {
+    let mut queue = FairQueue::new(100);
+    for piece in 0..9 {
+        queue.push(&[(PieceId(piece), 25)], &renewed_key("a", 1, piece));
+    }
+    queue.push(&large_call(10), &key("a", 1, 10));
+
+    assert_eq!(pop_all(&mut queue), [0, 10, 1, 2, 3, 4, 11, 5, 6, 7, 8, 12]);
+}
+
+#[test]
+fn a_fixed_call_that_is_skipped_stops_passing() {
+    let mut queue = FairQueue::new(100);
+    queue.push(&large_call(10), &renewed_key("a", 1, 1));
+    queue.push(&large_call(20), &key("a", 1, 2));
+    assert_eq!((queue.pop(), queue.first()), (Some(PieceId(10)), Some(PieceId(20))));
+
+    queue.skip_turn(&TenantId::new("a"));
+    assert_eq!(queue.first(), Some(PieceId(11)));
+}
+
+#[test]
+fn the_estimate_counts_renewed_calls_only_while_they_are_passed() {
+    let mut queue = FairQueue::new(100);
+    for lane in 1..10 {
+        queue.push(&large_call(10 * lane), &renewed_key("a", 1, lane));
+    }
+    assert_eq!(queue.tokens_until_done(&key("a", 1, 10), 300), 2 * 300);
+
+    queue.push(&large_call(100), &key("a", 1, 10));
+    assert_eq!(queue.tokens_until_done(&key("a", 1, 11), 300), 2 * 600);
+}
+
+#[test]
 fn requeued_pieces_go_first_and_are_not_charged_again() {
     let mut queue = FairQueue::new(1000);
     for piece in 0..4 {
@@ -204,7 +264,7 @@ enum QueueOperation {
 
 fn any_operation() -> impl Strategy<Value = QueueOperation> {
     prop_oneof![
-        4 => (0u8..4, 0u64..3, 0u64..50, 1u64..5)
+        4 => (0u8..4, 0u64..5, 0u64..50, 1u64..5)
             .prop_map(|(tenant, lane, tokens, pieces)| QueueOperation::Push { tenant, lane, tokens, pieces }),
         3 => Just(QueueOperation::Pop),
         1 => any::<prop::sample::Index>().prop_map(QueueOperation::PutBack),
@@ -224,7 +284,8 @@ proptest! {
             match operation {
                 QueueOperation::Push { tenant, lane, tokens, pieces } => {
                     let first = all_pieces.len() as u64;
-                    let key = key(&tenant.to_string(), 1 + u32::from(tenant), lane);
+                    let new_key = if lane < 3 { key } else { renewed_key };
+                    let key = new_key(&tenant.to_string(), 1 + u32::from(tenant), lane);
                     let call: Vec<_> = (first..first + pieces).map(|piece| (PieceId(piece), tokens)).collect();
                     queue.push(&call, &key);
                     for (PieceId(piece), tokens) in call {

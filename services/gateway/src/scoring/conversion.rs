@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use conversation::ItemError;
-use dispatch::{LaneId, QueueKey};
+use dispatch::{DeadlineKind, LaneId, QueueKey};
 use prompt::Encoder;
 
 use super::ScoringService;
@@ -91,7 +91,8 @@ impl ScoringService {
         }
 
         large_calls::report_size(bytes).await;
-        let queue_key = QueueKey { tenant: caller.tenant.clone(), weight: caller.weight, lane };
+        let queue_key =
+            QueueKey { tenant: caller.tenant.clone(), weight: caller.weight, lane, deadline: DeadlineKind::Fixed };
         self.tokenizers
             .run(queue_key, &costs, caller.deadline, move |index, is_wanted| call.convert(index, is_wanted))
             .await

@@ -27,14 +27,23 @@ async fn start() -> (TestCluster, FakeReplica) {
     (cluster, fakes.remove(0))
 }
 
-/// Returns the result of a row for each number.
+/// Returns the result of a row for each number, from a call that is renewed.
 async fn score(cluster: &TestCluster, model: &str, numbers: Range<u32>) -> Vec<Value> {
     let seconds = TIMEOUT.as_secs().to_string();
     let headers = [JSON, ("x-assay-timeout", &seconds), ("x-assay-stall-timeout", &seconds)];
+    score_with_headers(cluster, model, numbers, &headers).await
+}
+
+async fn score_with_headers(
+    cluster: &TestCluster,
+    model: &str,
+    numbers: Range<u32>,
+    headers: &[(&str, &str)],
+) -> Vec<Value> {
     let items = Vec::from_iter(numbers.map(|number| json!({ "input_ids": ([number % 50, number / 50].repeat(30)) })));
     let body = json!({ "items": items, "options": { "model": model } }).to_string();
 
-    let answer = send(cluster.router.clone(), "/assay/v1/score", &headers, Some(body)).await.json();
+    let answer = send(cluster.router.clone(), "/assay/v1/score", headers, Some(body)).await.json();
     answer["items"].as_array().unwrap().iter().map(|item| item["results"][0].clone()).collect()
 }
 
@@ -58,6 +67,19 @@ async fn calls_wait_for_several_timeouts_in_a_moving_queue() {
         (0..MANY).step_by(100).flat_map(|first| [first; 2]).map(|first| score(&cluster, "m", first..first + 100));
     assert_eq!(count(&join_all(calls).await.concat(), "ok"), 2 * MANY);
     assert!(start.elapsed() > 2 * TIMEOUT, "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_with_a_fixed_deadline_does_not_expire_behind_renewed_ones() {
+    let (cluster, _fake) = start().await;
+    let renewed = join_all((0..2 * MANY).step_by(100).map(|first| score(&cluster, "m", first..first + 100)));
+    let fixed = async {
+        sleep(STEP * 3 / 2).await;
+        score_with_headers(&cluster, "m", 2 * MANY..2 * MANY + 100, &[JSON, ("x-assay-timeout", "6")]).await
+    };
+
+    let (renewed, fixed) = tokio::join!(renewed, fixed);
+    assert_eq!((count(&renewed.concat(), "ok"), count(&fixed, "ok")), (2 * MANY, 100));
 }
 
 #[tokio::test(start_paused = true)]

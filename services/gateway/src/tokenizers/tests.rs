@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dispatch::{LaneId, TenantId};
+use dispatch::{DeadlineKind, LaneId, TenantId};
 use protocol::Weight;
 use tokio::sync::mpsc;
 
@@ -22,7 +22,7 @@ const fn cost(bytes: usize, result_memory: usize) -> InputCost {
 }
 
 fn key(tenant: &str) -> QueueKey {
-    QueueKey { tenant: TenantId::new(tenant), weight: Weight::ONE, lane: LaneId(0) }
+    QueueKey { tenant: TenantId::new(tenant), weight: Weight::ONE, lane: LaneId(0), deadline: DeadlineKind::Fixed }
 }
 
 fn deadline() -> Instant {

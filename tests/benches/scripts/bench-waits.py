@@ -34,6 +34,8 @@ CLIENT = str(MODEL.parents[1] / "clients/python/src")
 TIMEOUT = 600
 FAULT_AT = 100
 RESTART_AT = 1500
+NEIGHBOUR_TIMES = (60, 400, 800, 1200)
+PASSING_FAULTS = ("restart", "replace")
 FALLBACK = -50
 # the steps mostly wait, but their starts must not compete for the cores
 START_INTERVAL = 2.0
@@ -56,6 +58,8 @@ class Step:
     settings: str = ""
     fault: str = ""
     has_released_gateway: bool = False
+    has_neighbour: bool = False
+    """True if the same tenant also makes single calls, whose deadline is fixed."""
     max_seconds: float | None = None
     """The goal for its time; by default 1.1 times that of the release, if that loses no more rewards."""
 
@@ -81,6 +85,8 @@ class Outcome:
 # a step has about 60,000 tokens, and a key may use a minute of its rate at once
 TOKENS_PER_MINUTE = int(60_000 / (1 + 30 / SPEEDUP))
 JUDGE = Step(responses=1024, slots=256, window=128, answer_seconds=100, max_seconds=1.05 * 800)
+# the chart's settings, whose times SPEEDUP does not shorten by itself
+CHART = f'[limits]\nlame_duck = "{5000 / SPEEDUP:.0f}ms"\ndrain = "{30_000 / SPEEDUP:.0f}ms"'
 OUTAGE = Step(max_seconds=FAULT_AT + 1.15 * TIMEOUT)
 STEPS = {
     "workers": Step(workers=32),
@@ -95,6 +101,9 @@ STEPS = {
     "proxy": Step(proxy_timeout=60),
     "proxy-short-step": Step(proxy_timeout=60, answer_seconds=0.4),
     "balancer": Step(gateways=2),
+    "rolling-update": Step(gateways=2, settings=CHART, fault="replace"),
+    "upgrade": Step(gateways=2, settings=CHART, fault="replace", has_released_gateway=True, max_seconds=math.inf),
+    "neighbour": Step(has_neighbour=True),
     "full-queue": Step(settings="[limits]\nqueue_conversations = 1200"),
     "rate": Step(answer_seconds=0.2, key_limit=f"--tokens-per-minute={TOKENS_PER_MINUTE}"),
     # SPEEDUP does not shorten the gateway's Retry-After, so this time compares only in real time
@@ -134,6 +143,13 @@ class Gateway:
         self.process.kill()
         self.process.wait()
 
+    def replace(self, program: str) -> None:
+        self.process.terminate()
+        self.process.wait()
+        self._command[0] = program
+        self.start()
+        self.wait_until_ready()
+
     def wait_until_ready(self) -> None:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         while self.process.poll() is None:
@@ -153,7 +169,10 @@ async def start_proxy(ports: list[int], timeout: float) -> int:
     turns = itertools.cycle(ports)
 
     async def serve(client_reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
-        gateway_reader, gateway = await asyncio.open_connection("127.0.0.1", next(turns))
+        try:
+            gateway_reader, gateway = await asyncio.open_connection("127.0.0.1", next(turns))
+        except ConnectionError:
+            return client.close()
         active_at = time.monotonic()
 
         async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -174,9 +193,14 @@ async def start_proxy(ports: list[int], timeout: float) -> int:
     return int(server.sockets[0].getsockname()[1])
 
 
-async def inject(fault: str, gateway: Gateway, engine: FaultyEngine) -> None:
-    await asyncio.sleep((RESTART_AT if fault == "restart" else FAULT_AT) / SPEEDUP)
+async def inject(fault: str, gateways: list[Gateway], engine: FaultyEngine) -> None:
+    await asyncio.sleep((RESTART_AT if fault in PASSING_FAULTS else FAULT_AT) / SPEEDUP)
     engine.fault = fault
+    if fault == "replace":
+        for gateway in gateways:
+            await asyncio.to_thread(gateway.replace, os.environ["ASSAY_BINARY"])
+
+    gateway = gateways[0]
     if fault == "stop":
         gateway.process.send_signal(signal.SIGSTOP)
     if fault in ("kill", "restart"):
@@ -213,6 +237,17 @@ def work(indices: range, options: dict[str, Any], is_batched: bool) -> list[Any]
         return [error] * len(indices)
 
 
+def call_as_neighbour(start_seconds: float, options: dict[str, Any]) -> list[Any]:
+    """Returns the score or the error of one `score`."""
+    from assay_reward import AssayError, Client
+
+    time.sleep(start_seconds / SPEEDUP)
+    try:
+        return [Client(**options).score(prompt=f"What is {start_seconds} + 4?", response="It is 8.").score]
+    except AssayError as error:
+        return [error]
+
+
 async def run(step: Step, program: str, is_batched: bool, stack: contextlib.ExitStack) -> Outcome:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
     engine = FaultyEngine(0, Tokenizer.from_file(str(MODEL / "tokenizer.json")), step.slots)
@@ -239,14 +274,15 @@ async def run(step: Step, program: str, is_batched: bool, stack: contextlib.Exit
     # the gateway takes the first slow answers for stuck ones, until it has learned their time
     await asyncio.to_thread(work, range(-step.window, 0), options, is_batched)
 
-    fault = asyncio.create_task(inject(step.fault, gateways[0], engine))
+    fault = asyncio.create_task(inject(step.fault, gateways, engine))
     share = step.responses // step.workers
     parts = [range(first, first + share) for first in range(0, step.responses, share)]
-    threads = stack.enter_context(ThreadPoolExecutor(step.workers))
+    threads = stack.enter_context(ThreadPoolExecutor(step.workers + len(NEIGHBOUR_TIMES)))
     started_at = time.monotonic()
-    found = await asyncio.gather(
-        *(asyncio.wrap_future(threads.submit(work, part, options, is_batched)) for part in parts)
-    )
+    calls = [threads.submit(work, part, options, is_batched) for part in parts]
+    if step.has_neighbour:
+        calls += [threads.submit(call_as_neighbour, seconds, options) for seconds in NEIGHBOUR_TIMES]
+    found = await asyncio.gather(*map(asyncio.wrap_future, calls))
     seconds = (time.monotonic() - started_at) * SPEEDUP
     fault.cancel()
     server.close()
@@ -267,7 +303,7 @@ def measure(step: Step, program: str, client_folder: str, is_batched: bool) -> O
 
 
 def meets_goal(step: Step, current: Outcome, released: Outcome) -> bool:
-    if step.fault not in ("", "restart"):
+    if step.fault and step.fault not in PASSING_FAULTS:
         return current.seconds <= (step.max_seconds or 0) and (released.errors > 0 or current.errors == 0)
     if current.lost > (released.lost if "budget" in step.key_limit else 0):
         return False

@@ -7,7 +7,7 @@ import pytest
 from checkpoints import HUB_MODEL, score_rows
 from commands import Failed, until
 from load import Client, Load
-from release import Release, Values
+from release import WAIT, Release, Values
 
 TEMPLATE = "{% for message in messages %}{{ message.role }}: {{ message.content }}\n{% endfor %}"
 TEMPLATE_SETTING = 'chat_template = "/etc/assay/config/rewards/demo/plain.jinja"'
@@ -57,12 +57,14 @@ def client(release: Release, models: Path, tmp_path: Path) -> Client:
     return replace(release.client("mix"), scores=scores)
 
 
-def test_a_reward_changes_under_load_and_replaces_no_shard(release: Release, client: Client) -> None:
+def test_a_reward_changes_under_load_and_replaces_no_shard(release: Release, client: Client, tmp_path: Path) -> None:
+    file = tmp_path / "new.toml"
+    file.write_text(reward("new"))
     assert client.outcomes() == {"old"}
     shards = release.uids("shards")
 
     with Load(client, "old", "new"):
-        release.deploy({"models.demo.rewards.mix": reward("new")})
+        release.deploy(None, "--set-file", f"models.demo.rewards.mix={file}", *WAIT)
         until(lambda: client.outcomes() == {"new"})
 
         release.roll_back()

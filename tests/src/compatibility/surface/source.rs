@@ -8,7 +8,11 @@ pub(super) fn files(folder: &str) -> Vec<(String, String)> {
     let is_wanted = |path: &str| path.starts_with(folder) && path.ends_with(".rs") && !path.contains("/tests");
     let wanted = tidy::files().into_iter().filter(|(path, _)| is_wanted(path));
     let name = |path: &str| path.trim_end_matches(".rs").rsplit('/').next().unwrap_or_default().to_owned();
-    wanted.map(|(path, file)| (name(&path), fs::read_to_string(file).unwrap())).collect()
+    wanted.map(|(path, file)| (name(&path), without_test_module(&fs::read_to_string(file).unwrap()))).collect()
+}
+
+fn without_test_module(text: &str) -> String {
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned()
 }
 
 /// Returns the names in quotes that are followed by one of these suffixes.
@@ -120,8 +124,6 @@ pub(super) fn metrics(text: &str) -> Vec<String> {
         for call in function.split("!(\"assay_").skip(1) {
             let (name, arguments) = call.split(';').next().unwrap().split_once('"').unwrap();
             let labels = match arguments {
-                // a text that a test formats
-                _ if name.contains('{') => Vec::new(),
                 _ if arguments.starts_with(')') => Vec::new(),
                 _ if arguments.contains("=>") => quoted_names(arguments, &[" =>"]),
                 // the labels are in a variable, or come from a function

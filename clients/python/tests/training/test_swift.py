@@ -27,7 +27,7 @@ def test_the_advantages_follow_the_rewards(serve: Serve, tmp_path: Path, monkeyp
     monkeypatch.setattr(torch.jit, "script", lambda function: function, raising=False)
     from swift.pipelines.train.rlhf import rlhf_main  # noqa: PLC0415
 
-    scorer = serve(guide_reward(TRAINER_DOCS, "Define the reward", LANGUAGE_MODEL))
+    scorer = serve(guide_reward(policy=LANGUAGE_MODEL))
     monkeypatch.setenv("ASSAY_URL", scorer.url)
     monkeypatch.chdir(tmp_path)
     rows = [{"messages": [{"role": "user", "content": question}]} for question in QUESTIONS]

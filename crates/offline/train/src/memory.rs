@@ -11,6 +11,8 @@ pub struct SpareMemory {
     pub(crate) keeps_transposed: bool,
     /// Number of values that the graphs of one batch may keep until its backward pass.
     pub(crate) graph_values: usize,
+    /// Number of batches whose gradients are computed at a time; None for one on each thread.
+    pub(crate) parallel_batches: Option<usize>,
 }
 
 /// The sizes of a run that its memory depends on.
@@ -20,7 +22,6 @@ pub(crate) struct RunSize<'a> {
     pub(crate) trained_layers: usize,
     /// Number of rows of the largest batch.
     pub(crate) batch_rows: usize,
-    /// Number of batches at a time.
     pub(crate) threads: usize,
 }
 
@@ -38,20 +39,28 @@ impl SpareMemory {
     pub(crate) fn plan(run: &RunSize<'_>, free_bytes: usize) -> Self {
         let RunSize { config, method, trained_layers, batch_rows, threads } = *run;
         let weights = config.parameters();
-        let copies = match method {
-            // a merged model is written from a second copy
-            Method::LowRank { .. } => 2,
-            // weights, two moments, a copy for the model's file, and the gradients of the step and of each batch
-            Method::Full => 5 + threads,
-        };
+        let free = free_bytes / size_of::<f32>();
         // the input of each layer, and one graph with its gradients
         let batch_values = batch_rows * (trained_layers * config.hidden + 3 * graph_values_per_row(config));
-        let spare = (free_bytes / size_of::<f32>()).saturating_sub(copies * weights + threads * batch_values) / 2;
+
+        let (batches, needed) = match method {
+            // a merged model is written from a second copy
+            Method::LowRank { .. } => (threads, 2 * weights + threads * batch_values),
+            Method::Full => {
+                // weights, two moments, a copy for the model's file, and the gradients of the step
+                let of_run = 5 * weights;
+                // each batch has a gradient for each weight, so one on each of many cores may not fit
+                let of_batch = weights + batch_values;
+                let batches = threads.min(1 + free.saturating_sub(of_run + of_batch) / 2 / of_batch);
+                (batches, of_run + batches * of_batch)
+            }
+        };
+        let spare = free.saturating_sub(needed) / 2;
 
         // graphs save more time, so they get at least half
         let transposed = weights / config.layers.len() * trained_layers;
         let keeps_transposed = *method != Method::Full && transposed <= spare / 2;
         let for_graphs = if keeps_transposed { spare - transposed } else { spare };
-        Self { keeps_transposed, graph_values: for_graphs / threads }
+        Self { keeps_transposed, graph_values: for_graphs / batches, parallel_batches: Some(batches) }
     }
 }

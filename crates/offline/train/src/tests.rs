@@ -209,9 +209,9 @@ fn gradients_in_f32_are_those_of_f64_and_have_the_same_bits_with_any_memory_and_
         let largest = exact.iter().fold(0.0, |largest, value| value.abs().max(largest));
         assert!(exact.iter().zip(&found).all(|(exact, found)| (exact - found).abs() < 1e-4 * largest), "{method:?}");
 
-        for (threads, graph_values) in [(1, one_layer), (3, usize::MAX)] {
+        for (threads, batches, graph_values) in [(1, 1, one_layer), (3, 3, usize::MAX), (3, 2, 0)] {
             let pool = rayon::ThreadPoolBuilder::new().num_threads(threads).build().unwrap();
-            let spare = SpareMemory { keeps_transposed: true, graph_values };
+            let spare = SpareMemory { keeps_transposed: true, graph_values, parallel_batches: Some(batches) };
             assert!(pool.install(|| all_gradients(&config, DType::F32, &method, spare)) == found, "{method:?}");
         }
     }
@@ -223,9 +223,19 @@ fn only_memory_that_a_run_does_not_need_keeps_graphs_and_a_second_copy() {
     let method = Method::LowRank { rank: 3, alpha: 6.0, modules: Vec::new() };
     let run = RunSize { config: &config, method: &method, trained_layers: 2, batch_rows: 500, threads: 4 };
 
-    assert_eq!(SpareMemory::plan(&run, 3 * config.parameters() * size_of::<f32>()), SpareMemory::default());
+    let tight = SpareMemory::plan(&run, 3 * config.parameters() * size_of::<f32>());
+    assert_eq!(tight, SpareMemory { keeps_transposed: false, graph_values: 0, parallel_batches: Some(4) });
     let plenty = SpareMemory::plan(&run, 1 << 30);
     assert!(plenty.keeps_transposed && (1 << 24..1 << 25).contains(&plenty.graph_values), "{plenty:?}");
+}
+
+#[test]
+fn all_weights_are_trained_with_only_as_many_batches_at_a_time_as_fit() {
+    let config = configs().remove("Gemma2").unwrap();
+    let run = RunSize { config: &config, method: &Method::Full, trained_layers: 2, batch_rows: 0, threads: 32 };
+
+    let batches = |copies| SpareMemory::plan(&run, copies * config.parameters() * size_of::<f32>()).parallel_batches;
+    assert_eq!([0, 6, 20, 100].map(batches), [1, 1, 8, 32].map(Some));
 }
 
 #[test]

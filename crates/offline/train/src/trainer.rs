@@ -54,6 +54,8 @@ pub struct Trainer {
     stored: Vec<StoredTensor>,
     settings: TrainerSettings,
     moments: Vec<Moments>,
+    /// See [`SpareMemory`].
+    parallel_batches: Option<usize>,
     inputs: Option<Box<dyn LayerInputs>>,
     /// The number of steps that are done.
     step: usize,
@@ -146,7 +148,8 @@ impl Trainer {
 
         let moments = model.trained.iter().map(|tensor| Moments::zeros(&tensor.variable));
         let moments = moments.collect::<candle_core::Result<_>>()?;
-        Ok(Self { model, stored: reader.tensors, moments, settings, inputs: None, step: 0 })
+        let parallel_batches = spare.parallel_batches;
+        Ok(Self { model, stored: reader.tensors, moments, settings, parallel_batches, inputs: None, step: 0 })
     }
 
     /// Uses a store, unless all layers are trained.
@@ -263,6 +266,7 @@ impl Trainer {
         let mut sums = Vec::<Tensor>::new();
         self.fold_batches(
             pairs,
+            self.parallel_batches.unwrap_or_else(rayon::current_num_threads),
             |batch| self.batch_gradients(batch, pairs.len()),
             |(part, gradients)| {
                 loss += part;
@@ -285,22 +289,22 @@ impl Trainer {
         work: impl Fn(&[&TokenPair]) -> Result<T> + Sync,
     ) -> Result<Vec<T>> {
         let mut results = Vec::new();
-        self.fold_batches(pairs, work, |result| {
+        self.fold_batches(pairs, rayon::current_num_threads(), work, |result| {
             results.push(result);
             Ok(())
         })?;
         Ok(results)
     }
 
-    /// Calls `work` for the batches of the pairs, as many at a time as there are threads. `consume` gets the results in
-    /// order.
+    /// Calls `work` for the batches of the pairs, this many at a time. `consume` gets the results in order.
     fn fold_batches<T: Send>(
         &self,
         pairs: &[&TokenPair],
+        parallel_batches: usize,
         work: impl Fn(&[&TokenPair]) -> Result<T> + Sync,
         mut consume: impl FnMut(T) -> Result<()>,
     ) -> Result<()> {
-        for parallel in batches(pairs, self.settings.batch_rows()).chunks(rayon::current_num_threads()) {
+        for parallel in batches(pairs, self.settings.batch_rows()).chunks(parallel_batches) {
             let results: Vec<T> = parallel.par_iter().map(|batch| work(batch)).collect::<Result<_>>()?;
             results.into_iter().try_for_each(&mut consume)?;
         }

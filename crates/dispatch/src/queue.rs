@@ -221,7 +221,7 @@ impl<I: Copy + Ord> FairQueue<I> {
             && let Some(lane_id) = tenant.lane_order.first()
             && let Some(lane) = tenant.lanes.get_mut(&lane_id)
         {
-            lane.position = tenant.lane_order.skip_turn(lane.position);
+            lane.position = tenant.lane_order.end_turn(lane.position);
         }
     }
 
@@ -465,7 +465,7 @@ impl<I: Copy + Ord> TenantQueue<I> {
             ahead = ahead.saturating_add(lanes.saturating_mul(turns).saturating_mul(turn_tokens).min(waiting));
         }
 
-        // Renewed calls get at most as many tokens as all these.
+        // Renewed calls get at most one token for each token of a fixed call.
         let renewed: u64 = self.tokens_of(DeadlineKind::Renewed).map(|(_, waiting)| waiting).sum();
         ahead = ahead.saturating_add(renewed.min(ahead.saturating_add(tokens)));
 

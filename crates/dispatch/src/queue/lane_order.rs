@@ -14,7 +14,7 @@ pub(super) struct LaneOrder {
     all: RequestOrder<(LaneId, DeadlineKind)>,
     fixed: RequestOrder<LaneId>,
     /// Tokens that fixed calls may take out of turn. It is negative if their last piece has taken more.
-    credit: i64,
+    passing_tokens: i64,
 }
 
 /// The kind of a call's deadline.
@@ -66,25 +66,19 @@ impl LaneOrder {
     /// Records that the [first](Self::first) lane is served a piece.
     pub(super) fn record_piece(&mut self, tokens: u64) {
         let Some((_, (_, DeadlineKind::Renewed))) = self.all.first() else { return };
-        self.credit = match self.passing_lane() {
-            Some(_) => self.credit.saturating_sub_unsigned(tokens),
-            // credit that no fixed call has used is not saved up
-            None => self.credit.min(0).saturating_add_unsigned(tokens),
+        self.passing_tokens = match self.passing_lane() {
+            Some(_) => self.passing_tokens.saturating_sub_unsigned(tokens),
+            // tokens that no fixed call has taken are not saved up
+            None => self.passing_tokens.min(0).saturating_add_unsigned(tokens),
         };
     }
 
-    /// Ends the turn of a lane, and returns its new position. A lane that has passed others has not used its own turn.
+    /// Ends the turn of a lane, and returns its new position. A lane that has passed others keeps its place among all.
     pub(super) fn end_turn(&mut self, position: LanePosition) -> LanePosition {
         LanePosition {
             among_all: end_turn_if_first(&mut self.all, position.among_all),
             among_fixed: position.among_fixed.map(|among_fixed| end_turn_if_first(&mut self.fixed, among_fixed)),
         }
-    }
-
-    /// Ends the turn of the first lane without serving it, also if it is passing others.
-    pub(super) fn skip_turn(&mut self, position: LanePosition) -> LanePosition {
-        self.credit = self.credit.min(0);
-        self.end_turn(position)
     }
 
     /// Returns the number of lanes with fixed calls of this size.
@@ -94,7 +88,7 @@ impl LaneOrder {
 
     fn passing_lane(&self) -> Option<LaneId> {
         let (_, lane) = self.fixed.first()?;
-        (self.credit > 0).then_some(lane)
+        (self.passing_tokens > 0).then_some(lane)
     }
 }
 

@@ -181,15 +181,16 @@ fn small_renewed_calls_keep_half_of_the_tokens_beside_a_large_fixed_one() {
     assert_eq!(pop_all(&mut queue), [0, 10, 1, 2, 3, 4, 11, 5, 6, 7, 8, 12]);
 }
 
+/// Turns are skipped while a long piece waits for room, and all pieces may be long.
 #[test]
-fn a_fixed_call_that_is_skipped_stops_passing() {
+fn a_fixed_call_that_is_skipped_goes_on_passing() {
     let mut queue = FairQueue::new(100);
     queue.push(&large_call(10), &renewed_key("a", 1, 1));
     queue.push(&large_call(20), &key("a", 1, 2));
     assert_eq!((queue.pop(), queue.first()), (Some(PieceId(10)), Some(PieceId(20))));
 
     queue.skip_turn(&TenantId::new("a"));
-    assert_eq!(queue.first(), Some(PieceId(11)));
+    assert_eq!(queue.first(), Some(PieceId(20)));
 }
 
 #[test]

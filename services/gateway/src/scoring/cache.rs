@@ -43,8 +43,21 @@ struct ScoreTable {
 struct Computation {
     /// Number of conversations in that call.
     call_size: u32,
+    /// True if that call's deadline is renewed, so it may wait for any time.
+    is_renewed: bool,
     /// True if the cache was cleared meanwhile, so the score must not enter it.
     is_doubted: bool,
+}
+
+/// The call that looks up a score.
+#[derive(Clone, Copy)]
+pub(crate) struct LookupCall {
+    /// Number of its conversations.
+    pub(crate) size: usize,
+    /// It waits for no call with more conversations, whose scores arrive all at once, and late.
+    pub(crate) max_awaited_size: usize,
+    /// True if its deadline is renewed. Otherwise it waits for no call whose deadline is.
+    pub(crate) is_renewed: bool,
 }
 
 /// The result of a lookup.
@@ -125,18 +138,8 @@ impl ScoreCache {
         self.max_bytes > 0
     }
 
-    /// Looks up the score of a conversation for the weights that are served. `call_size` is the number of conversations
-    /// in the call.
-    ///
-    /// If another call is computing the score, the caller waits for it only if that call has at most `max_awaited_size`
-    /// conversations. The scores of larger calls arrive all at once, and late.
-    pub(crate) fn lookup(
-        self: &Arc<Self>,
-        key: CacheKey,
-        served: Option<&Version>,
-        call_size: usize,
-        max_awaited_size: usize,
-    ) -> CacheLookup {
+    /// Looks up the score of a conversation for the weights that are served.
+    pub(crate) fn lookup(self: &Arc<Self>, key: CacheKey, served: Option<&Version>, call: LookupCall) -> CacheLookup {
         let mut table = self.lock();
         if let Some(score) = table.recent.get(&key).or_else(|| table.older.get(&key))
             && let Some(served) = served
@@ -147,14 +150,15 @@ impl ScoreCache {
         }
 
         match table.in_flight.get(&key) {
-            Some(computation) if computation.call_size as usize <= max_awaited_size => {
+            Some(computation) if call.may_wait_for(computation) => {
                 let (sender, receiver) = oneshot::channel();
                 table.waiters.entry(key).or_default().push(sender);
                 CacheLookup::InFlight(receiver)
             }
             Some(_) => CacheLookup::Miss(None),
             None => {
-                table.in_flight.insert(key, Computation { call_size: saturating_u32(call_size), is_doubted: false });
+                let call_size = saturating_u32(call.size);
+                table.in_flight.insert(key, Computation { call_size, is_renewed: call.is_renewed, is_doubted: false });
                 CacheLookup::Miss(Some(Promise { cache: Arc::clone(self), key, score: None }))
             }
         }
@@ -170,6 +174,14 @@ impl ScoreCache {
 
     fn lock(&self) -> MutexGuard<'_, ScoreTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+// === impl LookupCall ===
+
+impl LookupCall {
+    fn may_wait_for(self, other: &Computation) -> bool {
+        other.call_size as usize <= self.max_awaited_size && (self.is_renewed || !other.is_renewed)
     }
 }
 

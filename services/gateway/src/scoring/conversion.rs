@@ -91,6 +91,7 @@ impl ScoringService {
         }
 
         large_calls::report_size(bytes).await;
+        // only the wait for scores is renewed
         let queue_key =
             QueueKey { tenant: caller.tenant.clone(), weight: caller.weight, lane, deadline: DeadlineKind::Fixed };
         self.tokenizers

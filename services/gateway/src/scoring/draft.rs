@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
 use super::answer::{Answer, AnswerPlace, CacheEntry};
-use super::cache::{CacheLookup, ScoreCache};
+use super::cache::{CacheLookup, LookupCall, ScoreCache};
 use super::caller::Caller;
 use super::model::Model;
 use super::readout::check_offered;
@@ -83,8 +83,9 @@ impl Draft {
         served: Option<&Version>,
     ) -> (Vec<UnscoredItem>, Vec<AwaitedScore>) {
         let work = mem::take(&mut self.work);
-        let call_size = work.iter().map(|work| work.places.len()).sum();
-        let max_awaited_size = if self.was_abandoned { 0 } else { call_size };
+        let size = work.iter().map(|work| work.places.len()).sum();
+        let max_awaited_size = if self.was_abandoned { 0 } else { size };
+        let call = LookupCall { size, max_awaited_size, is_renewed: caller.renewal.is_some() };
 
         let mut uncached = Vec::new();
         let mut awaited = Vec::new();
@@ -95,7 +96,7 @@ impl Draft {
 
             for (index, mut place) in places.into_iter().enumerate() {
                 let lookup = match place.cache_entry {
-                    CacheEntry::Key(key) => cache.lookup(key, served, call_size, max_awaited_size),
+                    CacheEntry::Key(key) => cache.lookup(key, served, call),
                     CacheEntry::Unused | CacheEntry::Promised(_) => CacheLookup::Miss(None),
                 };
                 match lookup {

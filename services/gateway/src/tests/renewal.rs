@@ -75,7 +75,8 @@ async fn a_call_with_a_fixed_deadline_does_not_expire_behind_renewed_ones() {
     let renewed = join_all((0..2 * MANY).step_by(100).map(|first| score(&cluster, "m", first..first + 100)));
     let fixed = async {
         sleep(STEP * 3 / 2).await;
-        score_with_headers(&cluster, "m", 2 * MANY..2 * MANY + 100, &[JSON, ("x-assay-timeout", "6")]).await
+        // half of its rows are also in the last renewed call
+        score_with_headers(&cluster, "m", 2 * MANY - 50..2 * MANY + 50, &[JSON, ("x-assay-timeout", "6")]).await
     };
 
     let (renewed, fixed) = tokio::join!(renewed, fixed);

@@ -5,6 +5,10 @@ use protocol::{Outputs, Stamp};
 
 use super::*;
 
+fn call_of(size: usize) -> LookupCall {
+    LookupCall { size, max_awaited_size: size, is_renewed: false }
+}
+
 fn key(number: u32) -> CacheKey {
     CacheKey::new(&TenantId::new("lab"), "m", &[number])
 }
@@ -32,14 +36,14 @@ fn score(value: f32) -> ComputedScore {
 /// Looks up an entry that is not cached, and caches this score.
 #[track_caller]
 fn insert(cache: &Arc<ScoreCache>, key: CacheKey, value: f32) {
-    let CacheLookup::Miss(Some(mut promise)) = cache.lookup(key, Some(&version(1)), 1, 1) else {
+    let CacheLookup::Miss(Some(mut promise)) = cache.lookup(key, Some(&version(1)), call_of(1)) else {
         panic!("expected a miss with a promise")
     };
     promise.fulfill(&score(value));
 }
 
 fn cached_score(cache: &Arc<ScoreCache>, key: CacheKey, generation: u64) -> Option<f32> {
-    match cache.lookup(key, Some(&version(generation)), 1, 1) {
+    match cache.lookup(key, Some(&version(generation)), call_of(1)) {
         CacheLookup::Hit(score) => Some(score.outputs.score),
         _ => None,
     }
@@ -69,7 +73,7 @@ fn a_cached_score_is_found_only_while_its_weights_are_served() {
     assert_eq!(cached_score(&cache, key(1), 1), Some(0.5));
     assert_eq!(cached_score(&cache, key(2), 1), None);
     assert_eq!(cached_score(&cache, key(1), 2), None);
-    assert!(matches!(cache.lookup(key(1), None, 1, 1), CacheLookup::Miss(_)));
+    assert!(matches!(cache.lookup(key(1), None, call_of(1)), CacheLookup::Miss(_)));
 }
 
 #[test]
@@ -92,16 +96,16 @@ fn the_cache_keeps_recent_scores_within_its_size_limit() {
 async fn lookups_of_a_pending_score_get_its_result_or_its_cancellation() {
     let cache = Arc::new(ScoreCache::new(1 << 20));
     for value in [None, Some(0.5)] {
-        let CacheLookup::Miss(Some(mut promise)) = cache.lookup(key(1), None, 8, 8) else {
+        let CacheLookup::Miss(Some(mut promise)) = cache.lookup(key(1), None, call_of(8)) else {
             panic!("expected a miss with a promise")
         };
-        let receivers = [(); 2].map(|()| match cache.lookup(key(1), None, 8, 8) {
+        let receivers = [(); 2].map(|()| match cache.lookup(key(1), None, call_of(8)) {
             CacheLookup::InFlight(receiver) => receiver,
             _ => panic!("it is being computed"),
         });
 
         // a smaller call does not wait for a larger one
-        assert!(matches!(cache.lookup(key(1), None, 7, 7), CacheLookup::Miss(None)));
+        assert!(matches!(cache.lookup(key(1), None, call_of(7)), CacheLookup::Miss(None)));
 
         if let Some(value) = value {
             promise.fulfill(&score(value));

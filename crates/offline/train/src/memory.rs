@@ -1,4 +1,4 @@
-//! Decides what training keeps in free memory, in place of computing it again. No result depends on that.
+//! Decides how training uses free memory to save time. No result depends on that.
 
 use architecture::{Config, DeltaRuleSizes};
 
@@ -48,11 +48,12 @@ impl SpareMemory {
             Method::LowRank { .. } => (threads, 2 * weights + threads * batch_values),
             Method::Full => {
                 // weights, two moments, a copy for the model's file, and the gradients of the step
-                let of_run = 5 * weights;
+                let run_values = 5 * weights;
                 // each batch has a gradient for each weight, so one on each of many cores may not fit
-                let of_batch = weights + batch_values;
-                let batches = threads.min(1 + free.saturating_sub(of_run + of_batch) / 2 / of_batch);
-                (batches, of_run + batches * of_batch)
+                let values_per_batch = weights + batch_values;
+                let for_further_batches = free.saturating_sub(run_values + values_per_batch) / 2;
+                let batches = threads.min(1 + for_further_batches / values_per_batch);
+                (batches, run_values + batches * values_per_batch)
             }
         };
         let spare = free.saturating_sub(needed) / 2;

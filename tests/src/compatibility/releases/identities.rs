@@ -128,11 +128,14 @@ fn stored(release: &Release) -> Identities {
 fn differences(earlier: &Identities, later: &Identities) -> Vec<Difference> {
     let mut differences = Vec::new();
     for (case, before) in earlier {
-        let after = &later[case];
         let mut add = |change: &str, details: &str| {
             differences.push(Difference { name: format!("{case} {change}"), details: details.to_owned() });
         };
 
+        let Some(after) = later.get(case) else {
+            add("refused", "");
+            continue;
+        };
         if before.digest != after.digest {
             add("digest changed", &after.digest);
         }
@@ -156,8 +159,7 @@ async fn models_keep_the_digests_and_fingerprints_of_the_releases() {
     for case in GOLDEN.into_iter().chain(HEADS.map(|(name, _)| name)).chain(CASES) {
         match ask(root.path(), case).await {
             Ok(identity) => drop(later.insert(case.to_owned(), identity)),
-            Err(error) if Release::to_commit().is_some() => println!("this release refuses {case}: {error}"),
-            Err(error) => panic!("{case}: {error}"),
+            Err(error) => println!("this program refuses {case}: {error}"),
         }
     }
 

@@ -78,12 +78,16 @@ fn cases(server: &UpServer, reward: &str, query: &str, route: &str, fallback: f6
             continue;
         }
 
+        if scores.iter().any(|number| *number != fallback) {
+            // the tests of `rollouts` decide whether a number may change, also into the fallback
+            let now = ask_route(&server.endpoint, query, route, rollout).as_f64();
+            if now == Some(fallback) && !scores.contains(&fallback) {
+                scores.clear();
+            }
+            scores.extend(now);
+        }
         let has_fallback = scores.contains(&fallback);
         scores.retain(|number| *number != fallback);
-        if !scores.is_empty() {
-            // the tests of `rollouts` decide whether a number may change
-            scores.extend(ask_route(&server.endpoint, query, route, rollout).as_f64());
-        }
         let [prompt, response] = match route {
             "messages" => [json!(rollout.prompt), json!(rollout.response)],
             _ => rollout.texts().map(Value::from),

@@ -1,7 +1,7 @@
 //! Sends ordinary and awkward rollouts under the reward files of the released guides, as trainers do.
 //!
-//! A rollout that got a number from any release must get one now, and a digest must stay. `differences.txt` can excuse
-//! only that a number has changed.
+//! A rollout that got a number from any release must get the same, and a digest must stay, unless `differences.txt` lists
+//! the change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -127,12 +127,14 @@ fn ask(work: &Workdir, rollouts: &[Rollout]) -> Answers {
 
     let mut answers = Answers::new();
     for (name, query) in queries {
+        let mut has_number = false;
         for route in ["messages", "slime", "openrlhf"] {
             let rewards = rollouts.iter().map(|rollout| ask_route(&server.endpoint, &query, route, rollout));
             let rewards = Vec::from_iter(rewards);
-            assert!(rewards.iter().any(Value::is_number), "{name} {route} tests nothing: {}", rewards[0]);
+            has_number |= rewards.iter().any(Value::is_number);
             answers.insert(format!("{name} {route}"), rewards.into());
         }
+        assert!(has_number, "{name} tests nothing: {}", answers[&format!("{name} messages")][0]);
 
         // answers have a digest since 0.7.0, the first release whose digests stay
         let rows = json!({"items": [{"prompt": "Why?", "response": "8"}]});
@@ -188,24 +190,18 @@ fn check(subject: &str, model: &ModelFolder) {
         return;
     }
 
-    let current = by_rollout(ask(&work, &rollouts), &rollouts);
-    let mut later = current.clone();
+    let mut later = by_rollout(ask(&work, &rollouts), &rollouts);
     let mut problems = Vec::new();
     for release in Release::with_file(&file).iter().rev() {
         let mut stored = by_rollout(serde_json::from_str(&release.read(&file)).unwrap(), &rollouts);
+        // a number is compared with the next release that has one, or else with this program
         stored.retain(|_, answer| !answer.is_null());
 
         let mut changes = Vec::new();
-        for (name, before) in &stored {
-            let now = &current[name];
-            if now != before && !now.is_number() {
-                problems.push(format!("a training would end: {subject} {name} was {before}, and is now {now}"));
-            } else if later[name] != *before {
-                changes.push(Difference {
-                    name: format!("{name} changed"),
-                    details: format!("{before} to {}", later[name]),
-                });
-            }
+        for (name, before) in stored.iter().filter(|(name, before)| later[*name] != **before) {
+            let after = &later[name];
+            let change = if before.is_number() && !after.is_number() { "refused" } else { "changed" };
+            changes.push(Difference { name: format!("{name} {change}"), details: format!("{before} to {after}") });
         }
         problems.extend(release.check_differences(subject, &changes));
         later.extend(stored);

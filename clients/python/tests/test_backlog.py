@@ -450,7 +450,8 @@ def test_a_large_batch_gets_its_fallback_rewards_after_one_timeout(gateway: Gate
     gateway.score = lambda _: failed("unavailable")
     gateway.models[0]["replicas_ready"] = 0
     prompts = list(map(str, range(5000)))
-    assert set(RewardFunction(gateway.url, timeout=4, missing=-9)(prompts=prompts, completions=prompts)) == {-9}
+    reward = RewardFunction(gateway.url, timeout=4, missing=-9, on_outage="substitute")
+    assert set(reward(prompts=prompts, completions=prompts)) == {-9}
     assert '"4999"' not in json.dumps(gateway.calls)
 
 

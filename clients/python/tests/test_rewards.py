@@ -133,7 +133,7 @@ def test_substitutes_in_an_outage_are_logged_again_and_again(
     adapter: Adapter, gateway: Gateway, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("assay_reward.substitutes.OUTAGE_WARNING_SECONDS", 0)
-    reward = adapter(missing=-50)
+    reward = adapter(missing=-50, on_outage="substitute")
     gateway.score = lambda _: failed("too_long")
     assert [reward(), reward()] == [-50, -50]
     gateway.score = lambda _: failed("internal")
@@ -145,8 +145,8 @@ def test_substitutes_in_an_outage_are_logged_again_and_again(
     assert "has not computed, 2 so far" in outage[1]
 
 
-def test_an_outage_can_be_an_error_beside_a_number(adapter: Adapter, gateway: Gateway) -> None:
-    reward = adapter(missing=-50, on_outage="raise")
+def test_an_outage_is_an_error_beside_a_number(adapter: Adapter, gateway: Gateway) -> None:
+    reward = adapter(missing=-50)
     gateway.score = lambda _: failed("too_long")
     assert reward() == -50
     gateway.score = lambda _: failed("internal")

@@ -10,9 +10,9 @@ To set defaults for any of them, put a JSON object into the environment variable
 - `missing`: the fallback reward for a completion that has no score after all retries: a number, or "lowest". Each
   reason for a fallback is logged once. The default, "raise", raises `MissingScoreError` instead. A mistake in a prompt,
   a rubric or the options always raises that error.
-- `on_outage`: what to do if the server fails to compute a score. "substitute" (the default) uses the fallback reward,
-  and "raise" raises an error. An outage always raises an error if `missing` is "raise" or "lowest", or comes from a
-  reward file.
+- `on_outage`: what to do if the server fails to compute a score. "raise" raises an error, and "substitute" uses the
+  fallback reward. The default is "raise", unless `missing` is "none". An outage always raises an error if `missing` is
+  "raise" or "lowest", or comes from a reward file.
 - `rubric`: the criteria of a judge for all rows. By default the judge reads the data's column `rubric`.
 - `rubric_column`: the column to read rubrics from, or a path such as `reward_model.rubrics`. It is an error if the data
   lacks that column. With "", no column is read.
@@ -92,7 +92,7 @@ class Rewards:
         """
         options = with_defaults(options)
         self._substitutes = Substitutes(
-            options.pop("missing", "raise"), options.pop("on_outage", "substitute"), takes_none=takes_none
+            options.pop("missing", "raise"), options.pop("on_outage", None), takes_none=takes_none
         )
         self._policy_format: str | None = options.get("policy_format")
         self._rubric_column: str | None = options.pop("rubric_column", None)

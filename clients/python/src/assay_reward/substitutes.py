@@ -35,7 +35,10 @@ OWN_SCORES: dict[str, Any] = {"missing": "lowest"}
 class Substitutes:
     """Turns the results of a training run into rewards."""
 
-    def __init__(self, missing: Missing, on_outage: str, *, takes_none: bool) -> None:
+    def __init__(self, missing: Missing, on_outage: str | None, *, takes_none: bool) -> None:
+        if on_outage is None:
+            # the policy would learn from a number, whereas trainers leave out a None
+            on_outage = "substitute" if missing == "none" else "raise"
         if on_outage not in ("substitute", "raise"):
             raise ValueError(f"on_outage is {on_outage!r}, but must be 'substitute' or 'raise'")
         if missing == "none" and not takes_none:

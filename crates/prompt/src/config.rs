@@ -25,7 +25,7 @@ pub use self::template::TemplateSource;
 pub(crate) use self::template::TemplateText;
 pub(crate) use self::tokens::ConfiguredTokens;
 use self::tokens::SpecialTokens;
-use crate::{EncoderInput, Error};
+use crate::{EncoderInput, Error, Layout};
 
 const TOKENIZER_CONFIG_FILE: &str = "tokenizer_config.json";
 const CHAT_TEMPLATE_FILE: &str = "chat_template.jinja";
@@ -68,8 +68,8 @@ pub struct Sources {
     pub max_positions: usize,
     /// True if the model has embeddings for the types of tokens.
     pub reads_token_types: bool,
-    /// The texts that an encoder model reads.
-    pub encoder_input: EncoderInput,
+    /// The texts that an encoder model reads, if the user has chosen them.
+    pub encoder_input: Option<EncoderInput>,
     /// The date that templates get as today's date.
     pub date: Date,
 }
@@ -99,7 +99,7 @@ pub(crate) struct Config {
     pub(crate) model: ModelFields,
     pub(crate) cross_encoder: Option<CrossEncoderSettings>,
     pub(crate) may_be_reranker: bool,
-    pub(crate) encoder_input: EncoderInput,
+    pub(crate) layout: Layout,
     pub(crate) rule: ReadRule,
     pads_by_tokenizer: bool,
 
@@ -206,14 +206,16 @@ impl Config {
 
         let template_field = fields.take("chat_template");
         let tool_template = TemplateText::for_tools(sources, template_field.as_ref());
-        let template = match sources.encoder_input {
-            EncoderInput::Pair if ignores_template => None,
-            EncoderInput::Pair => select_template(template_field, sources, &special_tokens)?,
-            EncoderInput::Joined => Some(TemplateText::joined()),
-            EncoderInput::Response => None,
+        let (layout, template) = match Layout::instead_of_template(sources.encoder_input) {
+            Some(layout) => (layout, None),
+            None if !ignores_template && let Some(own) = select_template(template_field, sources, &special_tokens)? => {
+                (Layout::Template, Some(own))
+            }
+            None => (Layout::without_template(sources, model.family.is_some()), None),
         };
+        let template = template.or_else(|| TemplateText::of_layout(layout));
         let is_from_trainer = template.as_ref().is_some_and(|template| template.source.is_from_trainer());
-        let is_replaced = is_from_trainer || sources.encoder_input != EncoderInput::Pair;
+        let is_replaced = is_from_trainer || layout.is_plain_text();
 
         Ok(Self {
             control_tokens: fields.take_strings("chat_control_tokens")?,
@@ -234,7 +236,7 @@ impl Config {
             model,
             cross_encoder,
             may_be_reranker: sources.may_be_reranker,
-            encoder_input: sources.encoder_input,
+            layout,
             rule: sources.rule,
             pads_by_tokenizer: sources.pads_by_tokenizer,
             // last, because it reports the fields that were not taken

@@ -27,15 +27,15 @@ pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
 use self::unread::{TemplateGaps, UnreadCheck};
 use crate::cache::PromptCache;
-use crate::encoder_input::without_prompt;
 use crate::files::ModelFiles;
+use crate::layout::without_prompt;
 use crate::pair::{PairLayout, PairTokens};
 use crate::strict::ControlTokens;
 use crate::template::ChatTemplate;
 use crate::tokenizer::{EncodeLimits, Tokenizer, TokenizerClass};
 use crate::{
-    Batch, BosRule, Encoded, EncoderInput, EndRule, Error, FinalToken, Normalization, Options, Pooling,
-    SavedActivation, Sources, Steps, TemplateSource, polar,
+    Batch, BosRule, Encoded, EndRule, Error, FinalToken, Layout, Normalization, Options, Pooling, SavedActivation,
+    Sources, Steps, TemplateSource, polar,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
@@ -70,9 +70,9 @@ pub struct Encoder {
     /// True if the model's files ask for strict special tokens.
     is_always_strict: bool,
 
-    /// The layout of texts, for an encoder model.
+    layout: Layout,
+    /// The tokens around the texts of an encoder model.
     pair_layout: Option<PairLayout>,
-    encoder_input: EncoderInput,
     /// The tokens around a pair, for a cross-encoder that is a decoder without a chat template.
     decoder_pair: Option<PairTokens>,
     /// The text before the first text of each pair.
@@ -106,8 +106,8 @@ impl Encoder {
         let pair_layout = PairLayout::read(&files, sources)?;
         let decoder_pair = PairTokens::of_decoder(&files)?;
         let query_prefix = files.query_prefix().unwrap_or_default().to_owned();
-        let encoder_input = sources.encoder_input;
-        let has_chat_roles = files.template.is_some() && !files.has_pair_roles() && encoder_input == EncoderInput::Pair;
+        let has_chat_roles =
+            files.template.is_some() && !files.has_pair_roles() && !files.config.layout.is_plain_text();
         let ModelFiles { config, tokenizer_file, class, template, .. } = files;
 
         let saved_activation = config.cross_encoder.as_ref().and_then(|settings| settings.activation.clone());
@@ -153,8 +153,8 @@ impl Encoder {
             is_polar: polar::is_polar_template(&config),
             control_tokens,
             is_always_strict: config.sanitize_control_tokens,
+            layout: config.layout,
             pair_layout,
-            encoder_input,
             decoder_pair,
             query_prefix,
             final_token,
@@ -272,16 +272,12 @@ impl Encoder {
 
     /// Returns true if the model reads a prompt and its response as a query and a document.
     pub fn reads_pairs(&self) -> bool {
-        match &self.template {
-            Some(template) => template.pair_roles().is_some(),
-            None if self.encoder_input == EncoderInput::Response => false,
-            None => self.pair_layout.is_some() || self.decoder_pair.is_some(),
-        }
+        self.layout == Layout::Pair || self.template.as_ref().is_some_and(|template| template.pair_roles().is_some())
     }
 
-    /// Returns the texts that an encoder model reads. Other models have the default.
-    pub fn encoder_input(&self) -> EncoderInput {
-        self.encoder_input
+    /// Returns the way from messages to the texts that the model reads.
+    pub fn layout(&self) -> Layout {
+        self.layout
     }
 
     /// Returns a marker of the chat template that has rendered a text, if the model does not know that template.
@@ -525,7 +521,7 @@ impl Encoder {
     fn scored_part<'a>(&self, input: &'a Input, options: &Options) -> Result<Cow<'a, Input>, ItemError> {
         let input = apply_removals(input, options)?;
         let input = input.without_closing_turns(options.messages.reading().format).map_or(input, Cow::Owned);
-        if self.encoder_input == EncoderInput::Response {
+        if self.layout == Layout::Response {
             return Ok(without_prompt(&input).map_or(input, Cow::Owned));
         }
         Ok(input)

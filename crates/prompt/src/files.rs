@@ -8,7 +8,7 @@ use tokenizers::AddedToken;
 use crate::config::{Config, Sources};
 use crate::template::ChatTemplate;
 use crate::tokenizer::{PostProcessorTokens, TokenizerClass, TokenizerFile};
-use crate::{EncoderInput, Error};
+use crate::{Error, Layout};
 
 /// The parsed files of a model.
 pub(crate) struct ModelFiles<'a> {
@@ -75,12 +75,12 @@ impl<'a> ModelFiles<'a> {
 
     /// True for a cross-encoder that is a decoder without a chat template.
     pub(crate) fn is_decoder_of_pairs(&self) -> bool {
-        self.config.cross_encoder.is_some() && self.config.model.family.is_none() && self.template.is_none()
+        self.config.layout == Layout::Pair && self.config.model.family.is_none()
     }
 
     /// Returns the text before each query of a model without a chat template.
     pub(crate) fn query_prefix(&self) -> Option<&str> {
-        if self.template.is_some() || self.config.encoder_input == EncoderInput::Response {
+        if self.config.layout != Layout::Pair {
             return None;
         }
         self.config.cross_encoder.as_ref()?.prompt.as_deref()

@@ -35,7 +35,7 @@
 //!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other
 //!   positions.
 //! - **Encoder models** such as BERT need no template. They read the prompt and the response as a pair of texts, with the
-//!   tokens and the truncation of their tokenizer. [`EncoderInput`] selects a single text instead.
+//!   tokens and the truncation of their tokenizer. Other [`Layout`]s have a single text.
 //! - **Cross-encoders** of sentence-transformers get the tokens of `CrossEncoder.predict` ([`CrossEncoderSources`]).
 //! - **Questions** of a judge end where the model begins its answer, and have their own [`QuestionEncoder`].
 //! - **Groups.** The tokens of a shared prompt are computed once and joined to each response if this provably gives the
@@ -47,7 +47,6 @@ mod cache;
 mod config;
 mod encoded;
 mod encoder;
-mod encoder_input;
 mod ending;
 mod error;
 mod feature;
@@ -55,6 +54,7 @@ mod files;
 mod fit;
 #[cfg(test)]
 mod fuzz;
+mod layout;
 mod normalization;
 mod options;
 mod padding;
@@ -74,10 +74,10 @@ pub use activation::SavedActivation;
 pub use config::{ChatFiles, CrossEncoderSources, Sources, TemplateSource, chat_template, saved_max_length};
 pub use encoded::{Batch, Bos, Encoded};
 pub use encoder::{Encoder, QuestionEncoder, QuestionText};
-pub use encoder_input::EncoderInput;
 pub use ending::FinalToken;
 pub use error::Error;
 pub use jinja::Date;
+pub use layout::{EncoderInput, Layout};
 pub use normalization::Normalization;
 pub use options::Options;
 pub use padding::Padding;

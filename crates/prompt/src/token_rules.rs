@@ -13,7 +13,7 @@ use crate::config::Sources;
 use crate::files::ModelFiles;
 use crate::template::ChatTemplate;
 use crate::tokenizer::TokenizerClass;
-use crate::{EncoderInput, Error, polar};
+use crate::{Error, Layout, polar};
 
 /// Everything besides the vocabulary that decides the tokens of a conversation and the one at which it is read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -214,7 +214,7 @@ fn describe_pairs(files: &ModelFiles<'_>) -> String {
     if files.is_decoder_of_pairs() {
         text += " joined pairs";
     }
-    if files.config.encoder_input == EncoderInput::Response {
+    if files.config.layout == Layout::Response {
         text += " response alone";
     }
 

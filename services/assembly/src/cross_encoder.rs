@@ -2,7 +2,7 @@
 
 use architecture::Output;
 use checkpoint::Checkpoint;
-use prompt::{CrossEncoderSources, EncoderInput};
+use prompt::CrossEncoderSources;
 
 use crate::error::{Error, Result};
 use crate::spec::ModelSpec;
@@ -41,6 +41,6 @@ pub(crate) fn read_cross_encoder(checkpoint: &Checkpoint, spec: &ModelSpec) -> R
     Ok(Some(CrossEncoderSources {
         model_settings: files.model_settings.as_deref().map(read).transpose()?,
         transformer_settings: files.transformer_settings.as_deref().map(read).transpose()?,
-        has_other_template: spec.chat_template.is_some() || spec.readout.encoder_input == Some(EncoderInput::Joined),
+        has_other_template: spec.chat_template.is_some(),
     }))
 }

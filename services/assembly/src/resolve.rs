@@ -152,7 +152,7 @@ fn token_sources(
         response_start: head.response_start()?,
         vocab_size: u32::try_from(config.vocab).ok(),
         reads_token_types: config.backbone.encoder().is_some_and(|settings| settings.token_types > 0),
-        encoder_input: spec.readout.encoder_input.unwrap_or_default(),
+        encoder_input: spec.readout.encoder_input,
         ..facts.text.clone()
     })
 }

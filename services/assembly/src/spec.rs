@@ -70,7 +70,7 @@ impl ModelSpec {
     /// Returns true if it chooses a template, a head or a rule, so that the scores are not those of the model's files.
     pub fn changes_scores(&self) -> bool {
         let ReadoutSpec { head, score_label, bos, encoder_input, output: _ } = &self.readout;
-        let has_other_input = encoder_input.unwrap_or_default() != EncoderInput::default();
+        let has_other_input = encoder_input.is_some_and(|input| input != EncoderInput::Pair);
         self.chat_template.is_some() || head.is_some() || score_label.is_some() || bos.is_some() || has_other_input
     }
 

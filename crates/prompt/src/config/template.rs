@@ -6,8 +6,8 @@ use architecture::TrainerTemplate;
 use serde_json::Value;
 
 use super::{CHAT_TEMPLATE_FILE, Sources, TOKENIZER_CONFIG_FILE, invalid_config, invalid_file};
-use crate::Error;
-use crate::encoder_input::JOINED_TEMPLATE;
+use crate::layout::JOINED_TEMPLATE;
+use crate::{Error, Layout};
 
 /// The origin of a template that is in no file.
 const TRAINER_ORIGIN: &str = "the trainer's own";
@@ -74,9 +74,12 @@ impl TemplateText {
         Self::new(template.text.to_owned(), TRAINER_ORIGIN, Some(template.name.to_owned()))
     }
 
-    /// Returns the template that writes all messages as one text.
-    pub(super) fn joined() -> Self {
-        Self::new(JOINED_TEMPLATE.to_owned(), "encoder_input", None)
+    /// Returns the template of a layout that writes all messages as one text.
+    pub(super) fn of_layout(layout: Layout) -> Option<Self> {
+        match layout {
+            Layout::Joined => Some(Self::new(JOINED_TEMPLATE.to_owned(), "encoder_input", None)),
+            Layout::Template | Layout::Pair | Layout::Response => None,
+        }
     }
 
     /// Returns the template that is named `default`.

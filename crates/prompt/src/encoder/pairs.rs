@@ -10,7 +10,7 @@ use super::render::{RenderOptions, check_last_turn};
 use super::{Encoder, locate_in_group};
 use crate::pair::{PairLayout, TextIds};
 use crate::strict::MarkedTokens;
-use crate::{Batch, Bos, Encoded, EncoderInput, Options, strict};
+use crate::{Batch, Bos, Encoded, Layout, Options, strict};
 
 /// The texts of conversations that share their prompt.
 pub(super) struct Pairs<'a> {
@@ -46,7 +46,7 @@ impl Encoder {
         let items: Vec<_> = match (&input.content, self.find_pairs(input)) {
             (Content::TokenIds(ids), _) => vec![encoder.encode_ids(ids)],
             (_, Some(Err(error))) => vec![Err(error); conversation_count(input)],
-            (_, Some(Ok(Pairs { responses, .. }))) if self.encoder_input == EncoderInput::Response => {
+            (_, Some(Ok(Pairs { responses, .. }))) if self.layout == Layout::Response => {
                 let encode = |response| {
                     check_wanted()?;
                     let first = encoder.tokenize_content("", response)?;
@@ -79,7 +79,7 @@ impl Encoder {
     /// Writes each pair with the tokens of the layout, for people to read. Returns `None` if the input has no pairs.
     pub(super) fn render_pairs(&self, input: &Input) -> Option<Vec<Result<String, ItemError>>> {
         let tokens = match &self.pair_layout {
-            Some(layout) => layout.tokens(self.encoder_input == EncoderInput::Pair),
+            Some(layout) => layout.tokens(self.layout != Layout::Response),
             None => self.decoder_pair.clone()?,
         };
         let spell = |ids: &[u32]| ids.iter().filter_map(|id| self.token(*id)).collect::<String>();

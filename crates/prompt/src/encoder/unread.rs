@@ -6,7 +6,7 @@ use conversation::{
 };
 
 use super::{Encoder, locate_in_group};
-use crate::{Encoded, EncoderInput, Options};
+use crate::{Encoded, Layout, Options};
 
 /// The texts that a template leaves out of plain samples.
 #[derive(Debug, Clone, Copy, Default)]
@@ -44,7 +44,7 @@ impl Encoder {
         use Role::{Assistant, System, User};
 
         // the user has asked to leave out the prompt
-        if self.encoder_input == EncoderInput::Response {
+        if self.layout == Layout::Response {
             return self;
         }
 

@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::RenderVariables;
+use crate::Layout;
 use crate::config::{Config, ContentFormat};
 
 const CHAT_ROLES: [&str; 2] = ["user", "assistant"];
@@ -26,7 +27,7 @@ pub(crate) struct PairRoles {
 impl PairRoles {
     /// Returns the roles if a template renders them, and was written for them or saved by sentence-transformers.
     pub(super) fn detect(template: &Template, text: &str, config: &Config) -> Option<Self> {
-        if !config.may_be_reranker {
+        if !config.may_be_reranker || config.layout != Layout::Template {
             return None;
         }
         let settings = config.cross_encoder.as_ref();

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use assembly::{OpenModel, Variant};
 use model::Output;
-use prompt::{Encoder, EncoderInput};
+use prompt::{Encoder, Layout};
 use serde::Serialize;
 
 /// The reason why a property that depends on the weights is not known.
@@ -41,7 +41,7 @@ impl ReadoutDescription {
     /// If it has a head or an adapter that cannot be used.
     pub(super) fn new(model: &OpenModel, variant: &Variant, encoder: &Encoder) -> Result<Self> {
         let rule = match &variant.selected_head {
-            _ if encoder.encoder_input() == EncoderInput::Response => {
+            _ if encoder.layout() == Layout::Response => {
                 "that of an encoder model: the last message is a single text".to_owned()
             }
             _ if encoder.reads_pairs() && encoder.template_source().is_some() => {

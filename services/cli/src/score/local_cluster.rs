@@ -13,7 +13,7 @@ use dispatch::Routing;
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
-use prompt::EncoderInput;
+use prompt::Layout;
 use proto::v1::{ReplicaKind, ReplicaState};
 use runtime::Network;
 use runtime::server::ConnectionLimits;
@@ -101,7 +101,7 @@ impl LocalPlan {
         };
         let ClusterPlan { workers, served, step_tokens, is_below_model_limit } = cluster.plan()?;
         served.iter().try_for_each(|model| assembly::check_policies(model, args.limits.messages))?;
-        if served.iter().all(|model| model.encoder.encoder_input() == EncoderInput::Response) {
+        if served.iter().all(|model| model.encoder.layout() == Layout::Response) {
             conversation::trust_prompts();
         }
 

@@ -32,7 +32,7 @@ use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{
     ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
 };
-use super::template::{Template, has_encoder_input, need_own_template, warn_of_foreign_text};
+use super::template::{Template, need_own_template, reads_plain_text, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{
@@ -333,7 +333,7 @@ impl DialectRequest {
         // the gateway's defaults are for policies, and other clients send texts with the model's own template
         let needs_own = need_own_template(if has_rollouts { options.messages() } else { chosen.messages });
         let is_listed = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
-        let is_own_by_default = is_listed || (has_rollouts && has_encoder_input(options));
+        let is_own_by_default = is_listed || (has_rollouts && reads_plain_text(options));
 
         match self.address()?.template {
             _ if options.reward().fields.rules.needs_messages() => Ok(Template::Own),

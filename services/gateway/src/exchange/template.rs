@@ -5,7 +5,6 @@ use std::mem;
 use conversation::{
     Content, Guess, Input, ItemError, MessageOptions, SystemMessage, find_response, has_several_answers,
 };
-use prompt::EncoderInput;
 use serde::Deserialize;
 
 use crate::scoring::{CallOptions, Model};
@@ -59,9 +58,9 @@ pub(super) fn need_own_template(options: MessageOptions) -> bool {
     options.is_strict() || options.reading().format.is_declared() || options.system_message == Some(SystemMessage::Omit)
 }
 
-/// True if a model of the reward is set to read the messages as one text, or only the last of them.
-pub(super) fn has_encoder_input(options: &CallOptions) -> bool {
-    options.reward().models().iter().any(|model| model.encoder.encoder_input() != EncoderInput::default())
+/// True if a model of the reward reads the messages as one text, or only the last of them.
+pub(super) fn reads_plain_text(options: &CallOptions) -> bool {
+    options.reward().models().iter().any(|model| model.encoder.layout().is_plain_text())
 }
 
 /// Returns a warning if a text has the markers of a template that the model does not know.

@@ -1,0 +1,67 @@
+//! The texts of a conversation that a model reads. An encoder model should read what it was trained on, which few files
+//! state.
+
+use conversation::{Content, Input, Message, Role};
+
+use crate::Sources;
+
+/// The user's choice of the texts that an encoder model reads of a conversation with messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EncoderInput {
+    /// The prompt and the response as a pair of texts, unless the model has a chat template.
+    Pair,
+    /// All messages as one text, with nothing between them, as in RewardBench.
+    Joined,
+    /// The last message alone.
+    Response,
+}
+
+/// The way from messages to the texts that a model reads, as its files and the user's choice decide it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// The chat template writes one text. A decoder without a template reads no messages.
+    Template,
+    /// The prompt and the response are a pair of texts.
+    Pair,
+    /// All messages are one text, with nothing between them.
+    Joined,
+    /// The last message is the only text.
+    Response,
+}
+
+/// The chat template of [`Layout::Joined`]. Fingerprints hash it.
+pub(crate) const JOINED_TEMPLATE: &str = "{% for message in messages %}{{ message.content }}{% endfor %}";
+
+impl Layout {
+    /// Returns the layout that the user has chosen in place of any chat template.
+    pub(crate) fn instead_of_template(choice: Option<EncoderInput>) -> Option<Self> {
+        match choice? {
+            EncoderInput::Pair => None,
+            EncoderInput::Joined => Some(Self::Joined),
+            EncoderInput::Response => Some(Self::Response),
+        }
+    }
+
+    /// Returns the layout of a model whose files have no chat template.
+    pub(crate) fn without_template(sources: &Sources, is_encoder_model: bool) -> Self {
+        if is_encoder_model || sources.cross_encoder.is_some() { Self::Pair } else { Self::Template }
+    }
+
+    /// True if the model reads plain contents as a single text, so that it knows no markup of turns.
+    pub fn is_plain_text(self) -> bool {
+        matches!(self, Self::Joined | Self::Response)
+    }
+}
+
+/// Replaces everything before the last message of each conversation by an empty question, so that it can cause no
+/// error and no warning. A text and token ids have no such part.
+pub(crate) fn without_prompt(input: &Input) -> Option<Input> {
+    let question = Message::new(Role::User, "");
+    let mut reduced = match &input.content {
+        Content::Messages(messages) => Input::messages(vec![question, messages.last()?.clone()]),
+        Content::Group { responses, .. } => Input::group(vec![question], responses.clone()),
+        Content::Text(_) | Content::TokenIds(_) => return None,
+    };
+    reduced.guesses.clone_from(&input.guesses);
+    Some(reduced)
+}

@@ -50,7 +50,7 @@ pub use reader::{
     PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, TRAINING_COLUMNS,
     find_column, find_column_in_any_case, find_response, find_rubric, find_rubric_in, findable_columns, first_question,
     format_fields, join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
-    split_elements, standard_name, trust_prompts,
+    split_elements, standard_name,
 };
 pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{has_several_answers, is_rendered, looks_like_turns, parse_rendered, template_marker};

@@ -74,6 +74,8 @@ pub struct ReadOptions {
     pub drops_reasoning: bool,
     /// True if a guess is an error, so that the reader of a table must not make one either.
     pub refuses_guesses: bool,
+    /// True if the model reads only the response, so that a doubtful prompt needs no warning.
+    pub skips_prompt: bool,
 }
 
 /// The meaning of the lines of a rubric that is one string.
@@ -200,6 +202,7 @@ impl MessageOptions {
             keeps_responses_whole: self.is_strict(),
             drops_reasoning: self.reasoning == Some(Reasoning::Drop),
             refuses_guesses: self.guesses == Some(UnreadAction::Refuse),
+            skips_prompt: false,
         }
     }
 

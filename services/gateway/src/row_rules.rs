@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use conversation::{Content, Input, ItemError, ItemErrorKind, Message, ModelNeeds, ReadOptions, Role, RubricLines};
 use judge::Judge;
-use prompt::Encoder;
+use prompt::{Encoder, Layout};
 use reward::Combination;
 
 /// The properties of a model that decide how rows are read for it.
@@ -25,6 +25,8 @@ pub struct RowRules {
     pub rubric_judge: Option<Arc<Judge>>,
     /// True if the responses of a row must stay one group, whatever its rubric is.
     pub(crate) keeps_groups: bool,
+    /// True if its models read only the response.
+    pub skips_prompt: bool,
     /// The reason why a rendered text is parsed into messages first, if it is.
     pub(crate) text_refusal: Option<&'static str>,
 }
@@ -35,6 +37,10 @@ impl ReadingModel<'_> {
     /// Returns true if it compares the responses of a row without a rubric.
     pub(crate) fn compares_responses(self) -> bool {
         self.judge.map_or_else(|| self.encoder.compares_responses(), |judge| judge.compares_responses())
+    }
+
+    fn skips_prompt(self) -> bool {
+        self.encoder.layout() == Layout::Response
     }
 
     /// Returns true if both have the same tokens, and give a conversation the same ids.
@@ -55,7 +61,12 @@ impl RowRules {
     /// Returns the rules of a reward with one model.
     pub fn of_model(model: ReadingModel<'_>) -> Self {
         let keeps_groups = model.judge.is_none() && model.compares_responses();
-        Self { rubric_judge: model.judge.cloned(), keeps_groups, text_refusal: None }
+        Self {
+            rubric_judge: model.judge.cloned(),
+            keeps_groups,
+            skips_prompt: model.skips_prompt(),
+            text_refusal: None,
+        }
     }
 
     /// Returns the rules of a reward whose parts have these models.
@@ -71,7 +82,8 @@ impl RowRules {
         // the first judge without criteria, or else the first judge
         let rubric_judge = models.iter().filter_map(|model| model.judge).min_by_key(|judge| judge.has_criteria());
         let keeps_groups = models.iter().any(|model| model.compares_responses());
-        Self { rubric_judge: rubric_judge.cloned(), keeps_groups, text_refusal }
+        let skips_prompt = models.iter().all(|model| model.skips_prompt());
+        Self { rubric_judge: rubric_judge.cloned(), keeps_groups, skips_prompt, text_refusal }
     }
 
     /// Returns true if a row's rubric is for this judge. It is for those without criteria, or else for all.

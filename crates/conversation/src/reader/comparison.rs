@@ -136,7 +136,7 @@ impl Comparison {
             comparison.variables = columns.variables()?;
         }
         let inputs = comparison.inputs();
-        warn_of_doubts(columns.row, &inputs);
+        warn_of_doubts(columns.row, &inputs, columns.options);
         Ok(Self { unread: unread_columns(columns, &inputs), ..comparison })
     }
 

@@ -3,11 +3,10 @@
 //! These are no guesses: a policy may write such rows on purpose, so no option refuses them and no result names them.
 
 use std::sync::Once;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::messages::decode_messages;
 use super::row::Record;
-use crate::{Content, Guess, Input, Message, Role};
+use crate::{Content, Guess, Input, Message, ReadOptions, Role};
 
 /// A sign that a row is misread.
 struct Doubt {
@@ -42,18 +41,10 @@ static DOUBTS: [Doubt; 3] = [
     },
 ];
 
-/// False if no model of this process reads the prompt.
-static IS_PROMPT_READ: AtomicBool = AtomicBool::new(true);
-
-/// Turns off the warnings about prompts, for models that read only the response.
-pub fn trust_prompts() {
-    IS_PROMPT_READ.store(false, Ordering::Relaxed);
-}
-
 /// Warns of each doubt at the first row of this process that raises it.
-pub(super) fn warn_of_doubts(row: &impl Record, inputs: &[Input]) {
+pub(super) fn warn_of_doubts(row: &impl Record, inputs: &[Input], options: ReadOptions) {
     for Doubt { applies, is_about_prompt, warning, warned } in &DOUBTS {
-        let matters = !is_about_prompt || IS_PROMPT_READ.load(Ordering::Relaxed);
+        let matters = !(*is_about_prompt && options.skips_prompt);
         if matters && !warned.is_completed() && inputs.iter().any(applies) {
             warned.call_once(|| tracing::warn!("{}", row.error((*warning).to_owned())));
         }

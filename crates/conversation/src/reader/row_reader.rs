@@ -83,7 +83,7 @@ impl RowReader {
     pub fn read_and_log(&self, row: &impl Record) -> Conversations {
         log_columns(row, &self.names);
         let conversations = self.read(row);
-        warn_of_doubts(row, &conversations.inputs);
+        warn_of_doubts(row, &conversations.inputs, self.options);
         conversations
     }
 

@@ -106,7 +106,7 @@ impl ScoredReading {
                 }
             }
         }
-        warn_of_doubts(row, &conversations.inputs);
+        warn_of_doubts(row, &conversations.inputs, options);
         Ok(Self { conversations, options, places })
     }
 

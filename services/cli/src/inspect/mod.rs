@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use ::reward::{Combination, RewardSpec};
 use anyhow::{Context as _, Result, ensure};
-use conversation::RowReader;
+use conversation::{ReadOptions, RowReader};
 use gateway::RowRules;
 use prompt::{Encoder, Steps};
 use serde::Serialize;
@@ -93,10 +93,8 @@ fn show_rows(rules: RowRules, model: InspectedModel, path: &Path) -> Result<Exit
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
     let needs = rules.needs(options.messages.rubric_lines);
-    let rows = RowReader {
-        rubric: args.rubric.json(),
-        ..RowReader::new(args.columns.clone(), options.messages.reading(), needs)
-    };
+    let reading = ReadOptions { skips_prompt: rules.skips_prompt, ..options.messages.reading() };
+    let rows = RowReader { rubric: args.rubric.json(), ..RowReader::new(args.columns.clone(), reading, needs) };
     args.rubric.check_model(rules.rubric_judge.is_some())?;
     args.rubric.check(rules.rubric_judge.as_deref(), args.limits.messages.rubric_lines)?;
     let reader = TokenReader { encoder, judge, options, rules, rows, steps };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use assembly::ModelSpec;
 use client::{Client, Endpoint, Endpoints, RequestParams};
-use conversation::{ModelNeeds, RowReader};
+use conversation::{ModelNeeds, ReadOptions, RowReader};
 use job::{JobRow, JobSummary, RowSink, ScoreStats, ScoringJob};
 use judge::{Judge, PairRule};
 use model::Output;
@@ -209,7 +209,8 @@ pub(crate) fn row_reader(client: &Client, columns: Vec<(String, String)>) -> Row
         Err(_) if compares => ModelNeeds::Group,
         Err(_) => ModelNeeds::Single,
     };
-    RowReader::new(columns, messages.reading(), if model.keeps_groups { needs.keeping_groups() } else { needs })
+    let options = ReadOptions { skips_prompt: model.skips_prompt, ..messages.reading() };
+    RowReader::new(columns, options, if model.keeps_groups { needs.keeping_groups() } else { needs })
 }
 
 // === impl ScoreConnection ===

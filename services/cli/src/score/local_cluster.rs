@@ -13,7 +13,6 @@ use dispatch::Routing;
 use gateway::{Gateway, Observer, ServedModel, ServiceLimits, ServiceOptions};
 use job::ScoreStats;
 use judge::Judge;
-use prompt::Layout;
 use proto::v1::{ReplicaKind, ReplicaState};
 use runtime::Network;
 use runtime::server::ConnectionLimits;
@@ -101,9 +100,6 @@ impl LocalPlan {
         };
         let ClusterPlan { workers, served, step_tokens, is_below_model_limit } = cluster.plan()?;
         served.iter().try_for_each(|model| assembly::check_policies(model, args.limits.messages))?;
-        if served.iter().all(|model| model.encoder.layout() == Layout::Response) {
-            conversation::trust_prompts();
-        }
 
         let too_long_hint = if served.iter().any(|model| model.engine.is_some()) {
             TRUNCATE_HINT

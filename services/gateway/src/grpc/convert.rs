@@ -372,6 +372,7 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
         pair_rule: rules.rubric_judge.iter().map(|judge| serde_json::json!(judge.pair_rule()).to_string()).collect(),
         reads_rubrics: Some(rules.rubric_judge.is_some()),
         keeps_groups: rules.keeps_groups,
+        skips_prompt: rules.skips_prompt,
         has_steps: true,
         has_engine: reward.has_engine(),
         has_template_variables: true,

@@ -70,6 +70,8 @@ pub struct Sources {
     pub reads_token_types: bool,
     /// The texts that an encoder model reads, if the user has chosen them.
     pub encoder_input: Option<EncoderInput>,
+    /// True if TRL's `RewardTrainer` has saved the model.
+    pub is_from_trl: bool,
     /// The date that templates get as today's date.
     pub date: Date,
 }

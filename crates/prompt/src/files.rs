@@ -86,6 +86,14 @@ impl<'a> ModelFiles<'a> {
         self.config.cross_encoder.as_ref()?.prompt.as_deref()
     }
 
+    /// Returns the token that an encoder model's trainer has appended to each text, if the tokenizer has one.
+    pub(crate) fn appended_eos(&self) -> Option<u32> {
+        if self.config.layout != Layout::JoinedWithEos {
+            return None;
+        }
+        self.added_token_id(self.config.special_tokens.get("eos_token")?)
+    }
+
     /// Returns the literal text in the template.
     pub(crate) fn literals(&self) -> &str {
         self.template.as_ref().map(ChatTemplate::literals).unwrap_or_default()

@@ -25,6 +25,8 @@ pub enum Layout {
     Pair,
     /// All messages are one text, with nothing between them.
     Joined,
+    /// The same text, or a row's `text`, ends with EOS before the tokenizer's own end, as TRL's `RewardTrainer` has it.
+    JoinedWithEos,
     /// The last message is the only text.
     Response,
 }
@@ -44,12 +46,15 @@ impl Layout {
 
     /// Returns the layout of a model whose files have no chat template.
     pub(crate) fn without_template(sources: &Sources, is_encoder_model: bool) -> Self {
-        if is_encoder_model || sources.cross_encoder.is_some() { Self::Pair } else { Self::Template }
+        if !is_encoder_model {
+            return if sources.cross_encoder.is_some() { Self::Pair } else { Self::Template };
+        }
+        if sources.encoder_input.is_none() && sources.is_from_trl { Self::JoinedWithEos } else { Self::Pair }
     }
 
     /// True if the model reads plain contents as a single text, so that it knows no markup of turns.
     pub fn is_plain_text(self) -> bool {
-        matches!(self, Self::Joined | Self::Response)
+        matches!(self, Self::Joined | Self::JoinedWithEos | Self::Response)
     }
 }
 

@@ -25,6 +25,9 @@ pub(crate) struct PairLayout {
     pub(crate) separators_between: usize,
     /// True if the model is told which text a token belongs to.
     pub(crate) has_types: bool,
+    /// The token between a single text and its separator. The rules of the template name it for fingerprints.
+    #[serde(skip)]
+    pub(crate) eos: Option<u32>,
 }
 
 /// The tokens that any tokenizer puts around two texts.
@@ -72,9 +75,11 @@ impl PairLayout {
             // the default of the generic class has changed
             _ => files.config.model.is_before_transformers_5,
         });
-        // the template of a reranker writes a single text, whose tokens all have the first type
-        let has_types = layout.has_types && passes_types && sources.reads_token_types && !files.has_pair_roles();
-        Ok(Some(Self { has_types, ..layout }))
+        // the template of a reranker and TRL write separators into a single text, whose tokens all have the first type
+        let eos = files.appended_eos();
+        let is_single_text = files.has_pair_roles() || eos.is_some();
+        let has_types = layout.has_types && passes_types && sources.reads_token_types && !is_single_text;
+        Ok(Some(Self { has_types, eos, ..layout }))
     }
 
     /// Recognizes the layout of a pair of texts that are both [`SAMPLE_ID`].
@@ -84,7 +89,8 @@ impl PairLayout {
 
         let has_separators = !between.is_empty() && between.iter().all(|id| id == separator) && start != separator;
         let is_known = has_separators && (has_types || types.iter().all(|type_id| *type_id == 0));
-        is_known.then_some(Self { start: *start, separator: *separator, separators_between: between.len(), has_types })
+        let separators_between = between.len();
+        is_known.then_some(Self { start: *start, separator: *separator, separators_between, has_types, eos: None })
     }
 
     /// Returns true unless the tokenizer's class builds a post-processor with another layout.
@@ -113,13 +119,20 @@ impl PairLayout {
         PairTokens { before: vec![self.start], between, after: vec![self.separator] }
     }
 
-    /// Joins one text or two, as [`PairTokens::join`] does.
-    pub(crate) fn join(&self, texts: &TextIds<'_>, options: &Options) -> Result<(Vec<u32>, Option<usize>), ItemError> {
+    /// Joins one text or two, as [`PairTokens::join`] does. Truncation keeps `eos`, which follows the texts.
+    pub(crate) fn join(
+        &self,
+        texts: &TextIds<'_>,
+        eos: Option<u32>,
+        options: &Options,
+    ) -> Result<(Vec<u32>, Option<usize>), ItemError> {
         let TextIds { first, second } = *texts;
         if self.has_types && first.contains(&self.separator) {
             return Err(ItemErrorKind::SeparatorInFirstText.into());
         }
-        self.tokens(second.is_some()).join(first, second.unwrap_or_default(), options)
+        let mut tokens = self.tokens(second.is_some());
+        tokens.after.splice(..0, eos);
+        tokens.join(first, second.unwrap_or_default(), options)
     }
 }
 

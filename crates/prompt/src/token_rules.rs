@@ -217,6 +217,9 @@ fn describe_pairs(files: &ModelFiles<'_>) -> String {
     if files.config.layout == Layout::Response {
         text += " response alone";
     }
+    if let Some(id) = files.appended_eos() {
+        text += &format!(" eos={id}");
+    }
 
     let Some(settings) = &files.config.cross_encoder else { return text };
     if files.template.is_some() && !settings.template_variables.is_empty() {

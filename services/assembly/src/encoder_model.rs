@@ -3,13 +3,12 @@
 
 use std::path::Path;
 
-use architecture::{Backbone, Config, Family, Output, heads};
+use architecture::{Backbone, Config, Family, Output};
 use checkpoint::Checkpoint;
 use prompt::Sources;
 use serde_json::Value;
 
 use crate::error::{Error, Result};
-use crate::facts::ModelFacts;
 use crate::spec::ModelSpec;
 use crate::text::{read, tokenizer_error};
 
@@ -54,20 +53,6 @@ pub(crate) fn check_decoder_choices(spec: &ModelSpec) -> Result<()> {
     let problem = "encoder_input (--encoder-input) is for encoder models such as BERT, and this decoder reads what its \
                    chat template writes: leave it out";
     Err(Error::Files { place: spec.source.clone(), problem: problem.to_owned() })
-}
-
-/// Returns a warning if a model that TRL has trained on one text would read pairs without the user's word.
-pub(crate) fn warn_of_trl(facts: &ModelFacts<'_>, spec: &ModelSpec, sources: &Sources) -> Option<String> {
-    let is_decided = spec.readout.encoder_input.is_some() || matches!(prompt::chat_template(sources), Ok(Some(_)));
-    if is_decided || !facts.base.clues.has_sign_of(&heads::TRL) {
-        return None;
-    }
-    Some(format!(
-        "{}: TRL's RewardTrainer has trained this model on one text, but it reads the prompt and the response as a \
-         pair: set encoder_input (--encoder-input) to joined, which lacks only the second end token of that training, \
-         or to pair to keep these scores",
-        facts.checkpoint.source
-    ))
 }
 
 /// Lets a DeBERTa without absolute positions read more tokens than config.json states. No weights depend on that number.

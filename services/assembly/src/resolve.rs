@@ -1,12 +1,12 @@
 //! Decides how a base, alone or with one adapter, is read and computed. These are pure functions of the facts and of the
 //! user's choices.
 
-use architecture::{Config, Output, ReadRule, SelectedHead};
+use architecture::{Config, Output, ReadRule, SelectedHead, heads};
 use model::{AdapterFiles, AdapterMode};
 use prompt::{Sources, TokenRules};
 use serde_json::Value;
 
-use crate::encoder_model::{warn_of_trl, with_relative_positions, with_type_separator};
+use crate::encoder_model::{with_relative_positions, with_type_separator};
 use crate::error::{Error, Result};
 use crate::facts::{AdapterFacts, ModelFacts};
 use crate::padding::check_padding;
@@ -41,9 +41,6 @@ pub(crate) fn resolve(facts: &ModelFacts<'_>, spec: &ModelSpec) -> Result<Varian
     let is_head_named = spec.readout.head.is_some() || head.fields.contains_key("reward_head");
     if sources.rule.compares_responses && !is_head_named {
         warnings.push(format!("{}: {GPM_WARNING}", facts.checkpoint.config.display()));
-    }
-    if config.backbone.is_encoder() {
-        warnings.extend(warn_of_trl(facts, spec, &sources));
     }
     warnings.extend(check_padding(&facts.checkpoint, &head, config.output, &sources, &rules)?);
 
@@ -153,6 +150,7 @@ fn token_sources(
         vocab_size: u32::try_from(config.vocab).ok(),
         reads_token_types: config.backbone.encoder().is_some_and(|settings| settings.token_types > 0),
         encoder_input: spec.readout.encoder_input,
+        is_from_trl: facts.base.clues.has_sign_of(&heads::TRL),
         ..facts.text.clone()
     })
 }

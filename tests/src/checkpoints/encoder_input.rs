@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::support::assay::{jsonl, score};
+use crate::support::assay::{assay, jsonl, score};
 use crate::support::folder::{ModelFolder, question};
 use crate::support::http::post;
 use crate::support::workdir::Workdir;
@@ -93,21 +93,64 @@ fn the_key_is_refused_beside_a_template_and_on_a_decoder() {
     ModelFolder::copy_golden("qwen3").check_refused(&JOINED, &["encoder_input", "decoder"]);
 }
 
+fn ids(model: &ModelFolder, flags: &[&str], row: Value) -> Vec<u32> {
+    let command = [&["inspect", model.path_str(), "--input", "-", "--json"], flags].concat();
+    let shown: Value = serde_json::from_str(&assay(&command, jsonl([row]).as_bytes()).stdout).unwrap();
+    serde_json::from_value(shown["input_ids"].clone()).unwrap()
+}
+
 #[test]
-fn an_encoder_from_trl_causes_one_warning_until_the_user_decides() {
-    let model = copy("roberta").write("training_args.bin", TRL_ARGUMENTS);
+fn an_encoder_from_trl_reads_the_tokens_of_its_training() {
+    let row = json!({"prompt": PROMPT, "response": ANSWER});
+    let text = json!({"text": format!("{PROMPT}{ANSWER}")});
+    let with_eos = copy("bert").set("tokenizer_config.json", &json!({"eos_token": "[SEP]"}));
 
-    let scored = score(model.path(), &[], question());
-    assert_eq!(scored.all_scores(), [copy("roberta").score(&[])]);
-    let warnings = Vec::from_iter(scored.call.stderr.lines());
-    assert!(warnings.len() == 1 && warnings[0].contains("RewardTrainer") && warnings[0].contains("joined"));
+    for model in [copy("roberta"), copy("deberta-v3"), with_eos] {
+        let plain = ids(&model, &[], text.clone());
+        let trained_on = [&plain[..], &plain[plain.len() - 1..]].concat();
+        let model = model.write("training_args.bin", TRL_ARGUMENTS);
 
-    // `score` fails at any warning
-    for flags in [PAIR, JOINED, RESPONSE] {
-        model.score(&flags);
+        assert_eq!(ids(&model, &[], row.clone()), trained_on);
+        assert_eq!(ids(&model, &[], text.clone()), trained_on);
+        assert_eq!(ids(&model, &[], json!({"input_ids": plain})), plain);
+        let truncated = ids(&model, &["--max-length", "6", "--truncation", "right"], row.clone());
+        assert_eq!(truncated, [&trained_on[..4], &trained_on[trained_on.len() - 2..]].concat());
     }
-    let model = model.write("chat_template.jinja", "{{ messages | join(' ', 'content') }}");
-    assert!(!score(model.path(), &[], question()).call.stderr.contains("RewardTrainer"));
+
+    let without_eos = copy("bert").write("training_args.bin", TRL_ARGUMENTS);
+    assert_eq!(without_eos.score(&[]), copy("bert").score(&JOINED));
+}
+
+#[test]
+fn a_choice_or_a_template_keeps_the_scores_and_the_fingerprint_of_an_encoder_from_trl() {
+    let plain = copy("roberta");
+    let model = copy("roberta").write("training_args.bin", TRL_ARGUMENTS);
+    assert_ne!(model.inspect(&[])["fingerprint"], plain.inspect(&[])["fingerprint"]);
+
+    for flags in [PAIR, JOINED, RESPONSE] {
+        assert_eq!(model.score(&flags), plain.score(&flags));
+        assert_eq!(model.inspect(&flags)["fingerprint"], plain.inspect(&flags)["fingerprint"]);
+    }
+    let [model, plain] = [model, plain].map(|model| {
+        let model = model.write("chat_template.jinja", "{{ messages | join(' ', 'content') }}");
+        score(model.path(), &[], question()).all_scores()
+    });
+    assert_eq!(model, plain);
+}
+
+#[test]
+fn reward_files_with_and_without_pair_each_get_their_reading() {
+    let model = copy("roberta").write("training_args.bin", TRL_ARGUMENTS);
+    let work = Workdir::with_rows([]);
+    work.write("trained.toml", &format!("model = {:?}", model.path()));
+    work.write("paired.toml", &format!("model = {:?}\nencoder_input = 'pair'", model.path()));
+    let server = work.serve("--reward trained.toml --reward paired.toml");
+
+    let row = json!({"prompt": PROMPT, "response": ANSWER});
+    for (name, flags) in [("trained", &[][..]), ("paired", &PAIR)] {
+        let (_, reward) = post(&server.endpoint, &format!("/slime/reward?model={name}"), &row);
+        assert_eq!(reward.as_f64().unwrap() as f32, score(model.path(), flags, jsonl([row.clone()])).all_scores()[0]);
+    }
 }
 
 #[test]

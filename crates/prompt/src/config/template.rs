@@ -78,6 +78,7 @@ impl TemplateText {
     pub(super) fn of_layout(layout: Layout) -> Option<Self> {
         match layout {
             Layout::Joined => Some(Self::new(JOINED_TEMPLATE.to_owned(), "encoder_input", None)),
+            Layout::JoinedWithEos => Some(Self::new(JOINED_TEMPLATE.to_owned(), TRAINER_ORIGIN, None)),
             Layout::Template | Layout::Pair | Layout::Response => None,
         }
     }

@@ -179,13 +179,14 @@ impl PairEncoder<'_> {
         }
     }
 
-    /// Encodes a single text. It gets the first and the last token unless it has them.
+    /// Encodes a single text. It gets the tokens at its start and its end unless it has them.
     fn encode_text(&mut self, text: &str) -> Result<Encoded, ItemError> {
         self.tokenized_bytes += text.len();
         let ids = self.encoder.tokenize_whole(text, self.is_strict)?;
         let after_start = ids.strip_prefix(&[self.layout.start]);
         let first = after_start.unwrap_or(&ids);
         let first = first.strip_suffix(&[self.layout.separator]).unwrap_or(first);
+        let first = first.strip_suffix(self.layout.eos.as_slice()).unwrap_or(first);
         self.finish(&TextIds { first, second: None }, if after_start.is_some() { Bos::Kept } else { Bos::Added })
     }
 
@@ -195,7 +196,8 @@ impl PairEncoder<'_> {
     }
 
     fn finish(&self, texts: &TextIds<'_>, bos: Bos) -> Result<Encoded, ItemError> {
-        let (ids, truncated_from) = self.layout.join(texts, self.options)?;
+        let eos = if bos == Bos::Unchanged { None } else { self.layout.eos };
+        let (ids, truncated_from) = self.layout.join(texts, eos, self.options)?;
         self.encoder.check_vocabulary(&ids)?;
         Ok(Encoded { ids, bos, truncated_from, unread: Unread::default(), guesses: Guesses::default() })
     }

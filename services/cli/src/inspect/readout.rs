@@ -44,6 +44,9 @@ impl ReadoutDescription {
             _ if encoder.layout() == Layout::Response => {
                 "that of an encoder model: the last message is a single text".to_owned()
             }
+            _ if encoder.layout() == Layout::JoinedWithEos => {
+                "that of TRL's RewardTrainer: all messages are a single text, which ends with EOS".to_owned()
+            }
             _ if encoder.reads_pairs() && encoder.template_source().is_some() => {
                 "that of a reranker: the chat template gets the roles query and document".to_owned()
             }

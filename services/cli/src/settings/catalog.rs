@@ -167,16 +167,21 @@ impl Catalog {
             has_name && has_choices && has_engine_of(served, file, true) && !Path::new(&file.model.source).is_dir()
         };
         let by_source = self.models.iter().enumerate().position(|(index, served)| {
-            is_same_model(&served.model, &file.model) && has_engine_of(served, file, index < self.configured)
+            let is_configured = index < self.configured;
+            let reads_alike = is_configured || served.model.choices.encoder_input == file.model.choices.encoder_input;
+            reads_alike && is_same_model(&served.model, &file.model) && has_engine_of(served, file, is_configured)
         });
         if let Some(index) = by_source.or_else(|| self.models[..self.configured].iter().position(is_named)) {
+            // `pair` uses the replicas of a configured model without a choice, whose default may be another
+            let choices = &mut self.models[index].model.choices;
+            choices.encoder_input = choices.encoder_input.or(file.model.choices.encoder_input);
             return Ok(index);
         }
 
         // checkpoints of two trainings often have folders of the same name, and each label needs a copy of its model
         let mut model = file.model.clone();
-        let is_other_label = self.models.iter().any(|served| differs_only_in_label(&served.model, &model));
-        if (file.reward.kind.is_member() || is_other_label) && self.count_uses(&model.name()) > 0 {
+        let is_copy = self.models.iter().any(|served| differs_only_in_label_or_pair(&served.model, &model));
+        if (file.reward.kind.is_member() || is_copy) && self.count_uses(&model.name()) > 0 {
             model.name = Some(format!("{}.model", file.reward.name));
         }
 
@@ -215,9 +220,9 @@ fn is_same_model(a: &ModelSettings, b: &ModelSettings) -> bool {
     a.choices.effective() == b.choices.effective() && canonical(&a.source) == canonical(&b.source)
 }
 
-fn differs_only_in_label(a: &ModelSettings, b: &ModelSettings) -> bool {
+fn differs_only_in_label_or_pair(a: &ModelSettings, b: &ModelSettings) -> bool {
     let choices = ModelChoices { score_label: b.choices.score_label.clone(), ..a.choices.clone() };
-    choices != a.choices && is_same_model(&ModelSettings { choices, ..a.clone() }, b)
+    a.choices != b.choices && is_same_model(&ModelSettings { choices, ..a.clone() }, b)
 }
 
 /// Checks that all rewards of a model have a judge, or none. Replicas compute either labels or scores.

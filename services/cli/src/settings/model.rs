@@ -68,8 +68,8 @@ pub(crate) struct ModelChoices {
     #[arg(long, value_enum, value_name = "RULE")]
     #[schemars(with = "Option<String>", example = &"as-written")]
     pub(super) bos: Option<BosName>,
-    /// Texts that an encoder model such as BERT reads: `pair` (the default), `joined` or `response`. The last two replace
-    /// a chat template in the model's folder.
+    /// Texts that an encoder model such as BERT reads: `pair`, `joined` or `response`. The last two replace a chat
+    /// template in the model's folder. By default it reads a pair, unless TRL has trained it.
     #[arg(long, value_enum, value_name = "TEXTS")]
     #[schemars(with = "Option<String>", example = &"response")]
     pub(super) encoder_input: Option<EncoderInputName>,
@@ -112,7 +112,7 @@ impl ModelSettings {
 // === impl ModelChoices ===
 
 impl ModelChoices {
-    /// Returns the choices without one that only names the default.
+    /// Returns the choices without `pair`, which most encoder models also read without a choice.
     pub(super) fn effective(&self) -> Self {
         Self { encoder_input: self.encoder_input.filter(|input| *input != EncoderInputName::Pair), ..self.clone() }
     }

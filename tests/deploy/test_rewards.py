@@ -211,6 +211,11 @@ def test_a_choice_of_the_model_is_refused_by_name_and_works_in_the_settings(mode
     assert_serves(render_with_remedies(values, claim), text, claim)
 
 
+def test_a_reward_file_may_choose_pair_without_the_settings(claim: Path) -> None:
+    text = 'model = "tests/golden/encoders/bert"\nencoder_input = "pair"\n'
+    assert_serves(render(values_for(text, claim)), text, claim)
+
+
 def test_a_reward_file_may_repeat_the_choices_of_its_model(claim: Path) -> None:
     text = 'model = "demo/word-problems"\nchat_template = "t.jinja"\n'
     (claim / "t.jinja").write_text(TEMPLATE)

@@ -25,6 +25,8 @@ The templates below the first take (dict "root" $ "section" SECTION "owner" NAME
 {{- $place := .section.place }}
 {{- $keys := .section.keys }}
 {{- $choices := pick $keys "bos" "chat_template" "encoder_input" "reward_head" "score_label" }}
+{{- /* `pair` uses the replicas of a model without a choice */}}
+{{- if eq ($choices.encoder_input | default "") "pair" }}{{ $_ := unset $choices "encoder_input" }}{{ end }}
 {{- with $choices.chat_template }}
 {{- $_ := set $choices "chat_template" (include "assay.reward.path" (list $.section .)) }}
 {{- end }}
@@ -41,6 +43,7 @@ The templates below the first take (dict "root" $ "section" SECTION "owner" NAME
 {{- $config := dict "root" $.root "place" (printf "models.%s.gatewayConfig" $name) "text" (print "[[models]]\n" $model.gatewayConfig) }}
 {{- $tables := (include "assay.fromToml" $config | fromJson).models }}
 {{- $served := first $tables }}
+{{- if eq ($served.encoder_input | default "") "pair" }}{{ $_ := unset $served "encoder_input" }}{{ end }}
 {{- $hasName := has $keys.model (append ($served.aliases | default list) $name) }}
 {{- if or $hasName (eq (trimPrefix "hf://" $keys.model) (trimPrefix "hf://" $model.model)) }}
 {{- $named = $name }}

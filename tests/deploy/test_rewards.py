@@ -200,7 +200,7 @@ def test_the_values_of_the_charts_pages_render(page: str) -> None:
     ("demo/word-problems", 'chat_template = "t.jinja"'),
     ("demo/word-problems", 'bos = "as-written"'),
     ("demo/word-problems", 'reward_head = "openrlhf"'),
-    ("tests/golden/encoders/bert", 'score_label = "good"'),
+    ("tests/golden/encoders/bert", 'score_label = "good"\nencoder_input = "pair"'),
 ])
 def test_a_choice_of_the_model_is_refused_by_name_and_works_in_the_settings(model: str, line: str, claim: Path) -> None:
     text = f'model = "{model}"\n{line}\n'

@@ -100,7 +100,11 @@ def client(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
     folder = tmp_path_factory.mktemp("markers")
     (folder / "judge.toml").write_text(JUDGE)
     judge = str(folder / "judge.toml") if request.param == "language-model" else ""
-    assay = Assay(folder / "log", model=ROOT / "tests/golden" / request.param, judge=judge).until_ready()
+    model = ROOT / "tests/golden" / request.param
+    if request.param == "encoders/bert":
+        (folder / "pair.toml").write_text(f'model = "{model}"\nencoder_input = "pair"')
+        model = folder / "pair.toml"
+    assay = Assay(folder / "log", model=model, judge=judge).until_ready()
     with Client(assay.url) as client:
         yield client
     assay.kill()

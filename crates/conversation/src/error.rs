@@ -89,6 +89,12 @@ pub enum ItemErrorKind {
     /// The input is a list of messages, but the model has no chat template.
     #[error("the model has no chat template: give rendered text or token ids, or serve it with --chat-template")]
     NoTemplate,
+    /// The input is a conversation, and nothing says which of its texts an encoder model should read.
+    #[error(
+        "the model has several labels, and its files do not say what it reads of a conversation: set encoder_input \
+         (--encoder-input) to response for toxicity or sentiment, to pair for entailment, or to joined"
+    )]
+    NoEncoderInput,
     /// The template refused the conversation with `raise_exception`.
     #[error("the chat template refuses the conversation: {0}")]
     Refused(String),

@@ -47,6 +47,8 @@ pub struct ResponseStart {
     pub prompt_bytes: Option<usize>,
     /// True if the responses have come as generated text in a declared format, and not as messages.
     pub is_generated: bool,
+    /// True if the caller has sent a query and its documents, which are no conversation and no policy's.
+    pub is_pair: bool,
 }
 
 /// The conversations of an input.
@@ -299,7 +301,9 @@ impl Input {
     /// Returns other conversations with the same variables.
     #[must_use]
     pub fn with_content(&self, content: Content) -> Self {
-        Self::from(content).with_variables(self.variables.clone())
+        let mut input = Self::from(content).with_variables(self.variables.clone());
+        input.start.is_pair = self.start.is_pair;
+        input
     }
 
     /// Sets the variables of the template, if there are any. A fallback for a template without tools gets none.

@@ -72,6 +72,8 @@ pub struct Sources {
     pub encoder_input: Option<EncoderInput>,
     /// True if TRL's `RewardTrainer` has saved the model.
     pub is_from_trl: bool,
+    /// True if the model is an encoder model with several labels.
+    pub has_several_labels: bool,
     /// The date that templates get as today's date.
     pub date: Date,
 }

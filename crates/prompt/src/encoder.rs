@@ -272,7 +272,8 @@ impl Encoder {
 
     /// Returns true if the model reads a prompt and its response as a query and a document.
     pub fn reads_pairs(&self) -> bool {
-        self.layout == Layout::Pair || self.template.as_ref().is_some_and(|template| template.pair_roles().is_some())
+        matches!(self.layout, Layout::Pair | Layout::ExplicitPair)
+            || self.template.as_ref().is_some_and(|template| template.pair_roles().is_some())
     }
 
     /// Returns the way from messages to the texts that the model reads.
@@ -384,9 +385,12 @@ impl Encoder {
     /// [`ItemErrorKind::Cancelled`].
     pub fn encode_while(&self, input: &Input, options: &Options, keep_going: &(dyn Fn() -> bool + Sync)) -> Batch {
         let reading = self.accepted_reading(input, options);
-        let input = match self.scored_part(reading, options) {
+        let input = match self.check_layout(input, options).and_then(|()| self.scored_part(reading, options)) {
             Ok(input) => input,
-            Err(error) => return Batch { items: vec![Err(error)], tokenized_bytes: 0, prompt_tokens: 0 },
+            Err(error) => {
+                let items = vec![Err(error); pairs::conversation_count(input)];
+                return Batch { items, tokenized_bytes: 0, prompt_tokens: 0 };
+            }
         };
 
         let mut batch = if self.needs_fit(&input, options) {
@@ -515,6 +519,15 @@ impl Encoder {
             items.push(item.map_err(|error| locate_in_group(error, input, index)));
         }
         Some(Batch { items, tokenized_bytes, prompt_tokens: 0 })
+    }
+
+    /// Refuses a conversation of which nobody has said what the model should read.
+    fn check_layout(&self, input: &Input, options: &Options) -> Result<(), ItemError> {
+        let is_conversation = input.has_messages() && !input.start.is_pair;
+        if self.layout == Layout::ExplicitPair && is_conversation && !options.is_literal {
+            return Err(ItemErrorKind::NoEncoderInput.into());
+        }
+        Ok(())
     }
 
     /// Returns the part of an input that a reward head reads. It was trained to score at the end of an answer.

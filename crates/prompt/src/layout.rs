@@ -23,6 +23,9 @@ pub enum Layout {
     Template,
     /// The prompt and the response are a pair of texts.
     Pair,
+    /// The same, but only if the caller has sent a pair. Several labels may be those of entailment, which needs both
+    /// texts, or of toxicity, where a rude prompt would hide a polite response.
+    ExplicitPair,
     /// All messages are one text, with nothing between them.
     Joined,
     /// The same text, or a row's `text`, ends with EOS before the tokenizer's own end, as TRL's `RewardTrainer` has it.
@@ -46,10 +49,16 @@ impl Layout {
 
     /// Returns the layout of a model whose files have no chat template.
     pub(crate) fn without_template(sources: &Sources, is_encoder_model: bool) -> Self {
+        let is_cross_encoder = sources.cross_encoder.is_some();
         if !is_encoder_model {
-            return if sources.cross_encoder.is_some() { Self::Pair } else { Self::Template };
+            return if is_cross_encoder { Self::Pair } else { Self::Template };
         }
-        if sources.encoder_input.is_none() && sources.is_from_trl { Self::JoinedWithEos } else { Self::Pair }
+
+        match sources.encoder_input {
+            None if sources.is_from_trl => Self::JoinedWithEos,
+            None if sources.has_several_labels && !is_cross_encoder => Self::ExplicitPair,
+            _ => Self::Pair,
+        }
     }
 
     /// True if the model reads plain contents as a single text, so that it knows no markup of turns.

@@ -151,6 +151,9 @@ fn token_sources(
         reads_token_types: config.backbone.encoder().is_some_and(|settings| settings.token_types > 0),
         encoder_input: spec.readout.encoder_input,
         is_from_trl: facts.base.clues.has_sign_of(&heads::TRL),
+        // a gateway opens a model for its features, and may lack the score_label that several labels need
+        has_several_labels: config.backbone.is_encoder()
+            && !head.config(Output::Score).is_ok_and(|scoring| scoring.outputs() == 1),
         ..facts.text.clone()
     })
 }

@@ -176,6 +176,7 @@ impl Problem {
             Code::Empty | Code::WrongType | Code::UnknownRole | Code::NotText | Code::Unsupported => invalid,
             Code::LastTurn | Code::NoTemplate | Code::Template | Code::Tokenizer | Code::TokenId => invalid,
             Code::SpecialToken | Code::BadRequest | Code::OtherOutput | Code::Label | Code::NoAnswer => invalid,
+            Code::NoEncoderInput => invalid,
             Code::LowMass => (Rpc::InvalidArgument, v1::Status::LowMass, StatusCode::UNPROCESSABLE_ENTITY),
             Code::NoVerdict => (Rpc::InvalidArgument, v1::Status::NoVerdict, StatusCode::UNPROCESSABLE_ENTITY),
             Code::TooLong => (Rpc::InvalidArgument, v1::Status::TooLong, StatusCode::BAD_REQUEST),
@@ -247,6 +248,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::NotText(_) => Code::NotText,
             ItemErrorKind::LastTurn(_) => Code::LastTurn,
             ItemErrorKind::NoTemplate => Code::NoTemplate,
+            ItemErrorKind::NoEncoderInput => Code::NoEncoderInput,
             ItemErrorKind::Refused(_)
             | ItemErrorKind::SystemMessage(_)
             | ItemErrorKind::TemplateFailed(_)

@@ -46,8 +46,9 @@ impl ReadingModel<'_> {
     /// Returns true if both have the same tokens, and give a conversation the same ids.
     pub(crate) fn tokenizes_like(self, other: Self) -> bool {
         let probe = Input::messages(vec![Message::new(Role::User, "Why?"), Message::new(Role::Assistant, "Because.")]);
+        let options = prompt::Options { is_literal: true, ..prompt::Options::default() };
         let [own_ids, other_ids] = [self, other].map(|model| {
-            let encoded = model.encoder.encode(&probe, &prompt::Options::default()).items.pop()?;
+            let encoded = model.encoder.encode(&probe, &options).items.pop()?;
             Some(encoded.ok()?.ids)
         });
         own_ids == other_ids

@@ -81,7 +81,7 @@ class Assay:
         rows = "".join(json.dumps({"prompt": prompt, "responses": [response]}) + "\n" for prompt, response in pairs)
         command = [self.options.binary, "score", "--model", self.options.model, "--dtype", self.dtype, "--log", "error"]
         command += ["--truncate", "right", "--max-length", str(length), "--threads", str(self.options.threads)]
-        command += ["--score-label", self.options.label] if self.options.label else []
+        command += ["--score-label", self.options.label, "--encoder-input", "pair"] if self.options.label else []
         with tempfile.TemporaryDirectory() as folder:
             Path(folder, "rows.jsonl").write_text(rows)
             command += ["--input", f"{folder}/rows.jsonl", "--stats", f"{folder}/stats.json"]

@@ -193,3 +193,30 @@ fn eval_compares_the_responses_alone() {
     let printed = work.run(&format!("eval pairs rows.jsonl --model {} --encoder-input response", model.path_str()));
     assert!(printed.contains("100.0"), "{printed}");
 }
+
+#[test]
+fn a_model_with_several_labels_reads_only_texts_and_explicit_pairs_without_a_choice() {
+    let model = golden("encoders/bert");
+    let conversation = json!({"prompt": PROMPT, "response": ANSWER});
+    let as_pair = score(&model, &PAIR, jsonl([conversation.clone()])).all_scores()[0];
+
+    let stopped = score(&model, &[], jsonl(vec![conversation.clone(); 3])).call;
+    assert_eq!((stopped.status, stopped.stdout.as_str()), (Some(2), ""));
+    assert_eq!(stopped.stderr.matches("--encoder-input").count(), 1, "{}", stopped.stderr);
+    assert_eq!(score(&model, &[], jsonl([json!({"query": PROMPT, "document": ANSWER})])).all_scores(), [as_pair]);
+
+    let known = json!({"prompt": PROMPT, "response": ANSWER, "expected": as_pair});
+    let folder = copy("bert").write("known_answers.jsonl", jsonl([known]));
+    let work = Workdir::with_rows([]);
+    work.write("paired.toml", &format!("model = {:?}\nencoder_input = 'pair'", folder.path()));
+    let server = work.serve(folder.path_str());
+
+    let (status, refusal) = post(&server.endpoint, "/slime/reward?missing=-5", &conversation);
+    assert!(status == 400 && refusal.to_string().contains("encoder_input"), "{refusal}");
+    let (_, ranked) = post(&server.endpoint, "/rerank", &json!({"query": PROMPT, "documents": [ANSWER]}));
+    assert_eq!(ranked["results"][0]["relevance_score"].as_f64().unwrap() as f32, as_pair);
+
+    let server = work.serve(&format!("{} --reward paired.toml", folder.path_str()));
+    let (_, reward) = post(&server.endpoint, "/slime/reward?model=paired", &conversation);
+    assert_eq!(reward.as_f64().unwrap() as f32, as_pair);
+}

@@ -17,6 +17,8 @@ use crate::support::up::{UpServer, get};
 const CHECKPOINTS: [&str; 7] =
     ["bert", "distilbert", "distilbert-cased", "roberta", "xlm-roberta", "deberta-v2", "deberta-v3"];
 const PUBLISHED: &str = "cross-encoder/ms-marco-MiniLM-L6-v2";
+/// The labels of bert need this choice. It is the default of the others.
+const PAIR: [&str; 2] = ["--encoder-input", "pair"];
 const CONFIG: &str = "config.json";
 const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 
@@ -72,7 +74,8 @@ fn every_family_has_the_ids_and_logits_of_transformers() {
     for name in CHECKPOINTS {
         let model = checkpoint(name);
         for Run { flags, rows } in read_runs(&model.join("expected.json")) {
-            let flags: Vec<_> = flags.iter().map(String::as_str).collect();
+            let flags: Vec<_> =
+                flags.iter().map(String::as_str).chain(PAIR.into_iter().filter(|_| name == "bert")).collect();
             let inputs = || rows.iter().map(|expected| expected.row.clone());
 
             let tokens = inspect_rows(&model, &flags, inputs());
@@ -135,10 +138,10 @@ fn the_bits_do_not_depend_on_the_batch_or_the_threads_and_all_tokens_count() {
     let responses = ["Berlin", "in Berlin", "Berlin is well known for its museums."];
     for name in ["bert", "roberta", "deberta-v3"] {
         let group = jsonl([json!({"prompt": prompt, "responses": responses})]);
-        let together = score(&checkpoint(name), &["--threads", "3"], group);
+        let together = score(&checkpoint(name), &[PAIR, ["--threads", "3"]].concat(), group);
 
         let reversed = jsonl(responses.iter().rev().map(|response| pair(prompt, response)));
-        let flags = ["--threads", "1", "--max-batch-tokens", "128"];
+        let flags = [PAIR, ["--threads", "1"], ["--max-batch-tokens", "128"]].concat();
         let mut apart = score(&checkpoint(name), &flags, reversed).all_scores();
         apart.reverse();
 
@@ -192,7 +195,7 @@ fn the_tokenizer_decides_if_the_model_gets_token_types() {
     });
 
     let scores = [without_types.path(), with_one_type.path(), &checkpoint("bert")];
-    let [without_types, with_one_type, with_types] = scores.map(|model| score(model, &[], &row).all_scores());
+    let [without_types, with_one_type, with_types] = scores.map(|model| score(model, &PAIR, &row).all_scores());
     assert_eq!(without_types, with_one_type);
     assert_ne!(without_types, with_types);
 }
@@ -263,7 +266,7 @@ fn only_roberta_is_tokenized_from_its_vocabulary_and_merges() {
 fn norms_may_have_the_names_of_tensorflow() {
     let rename = |name: &str| name.replace("Norm.weight", "Norm.gamma").replace("Norm.bias", "Norm.beta");
     for name in ["bert", "deberta-v3"] {
-        assert_eq!(copy(name).rename_tensors(WEIGHTS, rename).score(&[]), copy(name).score(&[]));
+        assert_eq!(copy(name).rename_tensors(WEIGHTS, rename).score(&PAIR), copy(name).score(&PAIR));
     }
 }
 
@@ -295,13 +298,14 @@ fn a_conversation_that_a_pair_cannot_express_fails_alone() {
     ];
 
     let rows = cases.iter().map(|(row, _)| row.clone()).chain([pair("one", "two")]);
-    let scored = score(&checkpoint("bert"), &[], jsonl(rows));
+    let scored = score(&checkpoint("bert"), &PAIR, jsonl(rows));
     for ((_, words), line) in cases.iter().zip(&scored.lines) {
         assert!(line.to_string().contains(words), "{words:?} is not in {line}");
     }
     assert_eq!(scored.scores().iter().position(Option::is_some), Some(cases.len()));
 
-    let strict = inspect_rows(&checkpoint("bert"), &["--strict-special-tokens"], [cases[0].0.clone()]);
+    let strict =
+        inspect_rows(&checkpoint("bert"), &[PAIR[0], PAIR[1], "--strict-special-tokens"], [cases[0].0.clone()]);
     let separators = strict[0]["tokens"].as_array().unwrap().iter().filter(|token| *token == "[SEP]");
     assert_eq!(separators.count(), 2, "{strict:?}");
 }

@@ -97,7 +97,8 @@ fn reward_models_give_the_score_again() {
     for (index, model) in ["gemma2-v5", "gemma3", "encoders/bert"].into_iter().enumerate() {
         let folder = workdir([rows(), single_rows()].concat());
         symlink(golden(model), folder.path("tested")).unwrap();
-        check_options(&folder, "tested", "best --top-k 3", index);
+        let tested = if model == "encoders/bert" { "tested --encoder-input pair" } else { "tested" };
+        check_options(&folder, tested, "best --top-k 3", index);
     }
 }
 

@@ -131,7 +131,10 @@ fn rewards_that_differ_in_their_label_share_a_server() {
     let model = ModelFolder::copy_golden("encoders/bert")
         .set("config.json", &json!({"id2label": {"0": "bad", "1": "fair", "2": "good"}, "score_label": "fair"}));
     for label in labels {
-        work.write(&format!("{label}.toml"), &format!("model = {:?}\nscore_label = '{label}'", model.path()));
+        work.write(
+            &format!("{label}.toml"),
+            &format!("model = {:?}\nscore_label = '{label}'\nencoder_input = 'pair'", model.path()),
+        );
     }
     work.write(
         "mix.toml",

@@ -317,7 +317,8 @@ impl RowPrompt {
             None if format.is_declared() => prefill,
             None => "",
         };
-        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), ..ResponseStart::default() }
+        let is_pair = matches!(self.form, PromptForm::Query);
+        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), is_pair, ..ResponseStart::default() }
     }
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.

@@ -163,7 +163,9 @@ fn the_parts_of_a_conversation_may_have_columns_of_their_own() {
     assert_eq!(for_training.inputs(), read(&pair).inputs);
 
     let plain = json!({"prompt": "q", "response": "a"});
-    assert_eq!(read(&json!({"text": "q", "text_pair": "a"})), read(&plain));
+    let mut explicit_pair = read(&plain);
+    explicit_pair.inputs[0].start.is_pair = true;
+    assert_eq!(read(&json!({"text": "q", "text_pair": "a"})), explicit_pair);
     assert_eq!(read(&with(plain.clone(), json!({"conversation": "17"}))), read(&plain));
     assert_eq!(read_with(&with(plain.clone(), json!({"system": "s"})), &[("system", "")]), read(&plain));
 }

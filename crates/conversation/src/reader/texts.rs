@@ -73,11 +73,11 @@ impl Input {
     /// # Errors
     /// Those of [`Self::from_texts`].
     pub fn from_documents(query: String, documents: Vec<String>, options: ReadOptions) -> Result<Self, ItemError> {
-        read_group(
-            query.len(),
-            &RowPrompt::parse_query(PROMPT, query.into(), options.with_whole_responses())?,
-            documents,
-        )
+        let query_bytes = query.len();
+        let query = RowPrompt::parse_query(PROMPT, query.into(), options.with_whole_responses())?;
+        let mut group = read_group(query_bytes, &query, documents)?;
+        group.start.is_pair = true;
+        Ok(group)
     }
 
     /// Reads the responses to messages as a group.

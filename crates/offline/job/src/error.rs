@@ -15,6 +15,9 @@ pub enum Error {
     /// The client cannot go on.
     #[error(transparent)]
     Client(#[from] client::Error),
+    /// The model reads no conversation, so every later one would fail too.
+    #[error("{0}")]
+    Unreadable(String),
     /// The thread that reads the rows cannot be started.
     #[error("cannot start the reader's thread")]
     StartReader(#[source] io::Error),

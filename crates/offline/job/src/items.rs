@@ -70,6 +70,7 @@ fn to_item(input: Input) -> v1::Item {
         response_messages: start.messages.and_then(|count| count.try_into().ok()).unwrap_or_default(),
         prefill: start.prefill,
         is_generated: start.is_generated,
+        is_pair: start.is_pair,
         ..to_wire_input(content).into()
     }
 }

@@ -110,7 +110,7 @@ impl ScoringJob {
         let mut scored_rows = self.start(rows)?;
 
         loop {
-            while let Some(row) = scored_rows.try_next() {
+            while let Some(row) = scored_rows.try_next()? {
                 sink.accept(row)?;
             }
 
@@ -215,7 +215,7 @@ impl<T> ScoredRows<T> {
         while let Some(answer) = self.answers.next().await {
             // after an error the reader may still block on a pipe, so it must never be joined
             let answer = answer.inspect_err(|_| self.reader = None)?;
-            if let Some(row) = self.add_answer(answer) {
+            if let Some(row) = self.add_answer(answer)? {
                 return Ok(Some(row));
             }
         }
@@ -228,17 +228,22 @@ impl<T> ScoredRows<T> {
     }
 
     /// Returns the next row if all its answers have arrived.
-    fn try_next(&mut self) -> Option<ScoredRow<T>> {
-        loop {
-            let answer = self.answers.ready()?;
-            if let Some(row) = self.add_answer(answer) {
-                return Some(row);
+    fn try_next(&mut self) -> Result<Option<ScoredRow<T>>> {
+        while let Some(answer) = self.answers.ready() {
+            if let Some(row) = self.add_answer(answer)? {
+                return Ok(Some(row));
             }
         }
+        Ok(None)
     }
 
     /// Adds the answer to the next item. Returns its row if that is now complete.
-    fn add_answer(&mut self, answer: ItemAnswer<Option<PendingRow<T>>>) -> Option<ScoredRow<T>> {
+    fn add_answer(&mut self, answer: ItemAnswer<Option<PendingRow<T>>>) -> Result<Option<ScoredRow<T>>> {
+        let mut failures = answer.results.iter().filter_map(|result| result.as_ref().err());
+        if let Some(failure) = failures.find(|failure| failure.code == v1::ProblemCode::NoEncoderInput) {
+            self.reader = None;
+            return Err(Error::Unreadable(failure.message.clone()));
+        }
         if answer.token.is_some() {
             self.current = answer.token;
         }
@@ -248,14 +253,14 @@ impl<T> ScoredRows<T> {
         let guess_names = answer.results.iter().flatten().flat_map(|score| &score.guesses);
         self.guess_log.warn(guess_names.filter_map(|name| Guess::from_name(name)).collect());
 
-        let row = self.current.as_mut()?;
+        let Some(row) = self.current.as_mut() else { return Ok(None) };
         row.results.extend(answer.results);
         row.unanswered_items -= 1;
 
-        let complete = self.current.take_if(|row| row.unanswered_items == 0)?;
+        let Some(complete) = self.current.take_if(|row| row.unanswered_items == 0) else { return Ok(None) };
         let mut row = complete.finish(self.too_long_hint);
         score_by_fallback(&mut row.outcomes, &self.fingerprint);
-        Some(row)
+        Ok(Some(row))
     }
 }
 

@@ -79,7 +79,7 @@ impl TemplateText {
         match layout {
             Layout::Joined => Some(Self::new(JOINED_TEMPLATE.to_owned(), "encoder_input", None)),
             Layout::JoinedWithEos => Some(Self::new(JOINED_TEMPLATE.to_owned(), TRAINER_ORIGIN, None)),
-            Layout::Template | Layout::Pair | Layout::Response => None,
+            Layout::Template | Layout::Pair | Layout::ExplicitPair | Layout::Response => None,
         }
     }
 

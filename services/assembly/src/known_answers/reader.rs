@@ -112,6 +112,7 @@ impl AnswerReader {
             max_length: Some(options.max_length.map_or(self.max_length, |length| length.min(self.max_length))),
             truncate: options.truncation.unwrap_or_default(),
             messages: options.messages,
+            is_literal: true,
         }
     }
 

@@ -69,6 +69,7 @@ impl LimitArgs {
             max_length: Some(self.max_length_for(variant, usize::MAX)?),
             truncate: self.truncate.unwrap_or_default(),
             messages: self.messages,
+            ..prompt::Options::default()
         })
     }
 

@@ -65,6 +65,7 @@ impl InspectedModel {
             max_length: max_length.map(|length| length.saturating_sub(served.reserved_tokens())),
             truncate: args.limits.truncate.unwrap_or_default(),
             messages: args.limits.messages,
+            ..prompt::Options::default()
         };
         let encoder = served.encoder_of(&with_flags).clone();
         Ok((Self { args, files, encoder, judge: served.judge.clone(), options, vocab: served.vocab }, served))

@@ -68,6 +68,7 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
         input.start.messages = Some(item.response_messages as usize);
     }
     input.start.is_generated |= item.is_generated;
+    input.start.is_pair |= item.is_pair;
     if !item.prefill.is_empty() {
         input.start.prefill = mem::take(&mut item.prefill);
     }

@@ -58,6 +58,7 @@ impl ModelOptions {
                 max_length: options.max_length.or_else(|| model.lengths.for_truncation(&options, &model.encoder)),
                 truncate: options.truncation.unwrap_or_default(),
                 messages: options.messages,
+                ..prompt::Options::default()
             },
             kind,
             normalization: if options.normalize == Some(true) { Some(normalization(model, kind)?) } else { None },

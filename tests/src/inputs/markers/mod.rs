@@ -24,6 +24,7 @@ use crate::support::assay::{assay, jsonl, score};
 use crate::support::http::{dialect_paths, post};
 use crate::support::up::UpServer;
 
+const PAIR: [&str; 2] = ["--encoder-input", "pair"];
 const EPISODES: u64 = 16;
 
 /// A template for agents with the usual gaps: it has no earlier reasoning, and no text beside tool calls.
@@ -230,7 +231,7 @@ fn a_judge_reads_each_marker() {
 
 #[test]
 fn an_encoder_reads_each_marker_or_names_its_part() {
-    let coverage = MarkerTest::run("encoders/bert", &[]);
+    let coverage = MarkerTest::run("encoders/bert", &PAIR);
     let has_calls = |episode: &Episode| episode.turns.iter().any(|turn| turn.role == "tool");
     assert_eq!(coverage.unread, "earlier_reasoning reasoning rubric");
     assert_eq!(coverage.refused_episodes, (0..EPISODES).map(Episode::generate).filter(has_calls).count());
@@ -295,7 +296,7 @@ fn an_end_token_is_removed_named_or_refused() {
     ]);
     let judge = ["--judge", "default", "--rubric", "It is short."];
 
-    for (model, flags) in [("qwen3", &[][..]), ("encoders/bert", &[]), ("language-model", &judge)] {
+    for (model, flags) in [("qwen3", &[][..]), ("encoders/bert", &PAIR), ("language-model", &judge)] {
         let column = |action: &str, name: &str| -> Value {
             let output = score(&golden(model), &[flags, &["--unread", action]].concat(), &rows);
             output.lines.iter().map(|line| line[name].clone()).collect()
@@ -350,7 +351,7 @@ fn an_encoder_keeps_words_apart_and_names_token_types_that_it_does_not_get() {
         json!({"input_ids": [2, 9, 3], "token_type_ids": [0, 0, 0]}),
     ]);
     for (model, of_zeros) in [("encoders/bert", json!([["token_types"]])), ("encoders/roberta", Value::Null)] {
-        let output = score(&golden(model), &[], &rows);
+        let output = score(&golden(model), &PAIR, &rows);
         assert_eq!(output.scores()[0].unwrap().to_bits(), output.scores()[1].unwrap().to_bits());
 
         let unread: Value = output.lines[2..].iter().map(|line| line["unread"].clone()).collect();

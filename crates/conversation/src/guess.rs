@@ -25,7 +25,7 @@ pub enum Guess {
     /// with `strict_special_tokens`.
     ResponseTurns,
     /// The response contains a special token of the reward model. Assay tokenized it as that special token, as
-    /// transformers does.
+    /// transformers does. Tokens that could end the turn stay text instead, wherever Assay renders the messages.
     ControlToken,
     /// The response looks like turns or messages. Assay kept it as one message.
     ResponseText,

@@ -107,6 +107,11 @@ impl Message {
         &mut self.fields
     }
 
+    /// Changes the value of each field, and each part of the content. Texts must stay texts.
+    pub fn edit_values(&mut self, edit: impl FnMut(&mut Value)) {
+        self.fields.values_mut().chain(self.parts.iter_mut().flatten()).for_each(edit);
+    }
+
     /// Returns the role of the author.
     pub fn role(&self) -> Role {
         self.role

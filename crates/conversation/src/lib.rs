@@ -31,7 +31,7 @@ mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
 /// Digests then stay, and cached scores are computed again.
-pub const READER_VERSION: u32 = 6;
+pub const READER_VERSION: u32 = 7;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;

@@ -43,7 +43,7 @@ pub struct MessageOptions {
     #[cfg_attr(feature = "clap", arg(long, value_name = "FORMAT"))]
     pub policy_format: Option<PolicyFormat>,
 
-    /// Read the model's special tokens in messages as plain text, so that a response cannot forge turns.
+    /// Read all of the model's special tokens as plain text, in every message and in a trainer's text.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = true)]
     #[cfg_attr(feature = "clap", arg(long, num_args = 0, default_missing_value = "true"))]

@@ -461,7 +461,8 @@ impl Judge {
     fn resolve_options(&self, options: &Options) -> Options {
         let critique_tokens = self.critique_rule.as_ref().map_or(0, |rule| rule.max_tokens);
         let max_length = options.max_length.map(|length| length.saturating_sub(critique_tokens));
-        Options { max_length, ..options.or_strict(self.strict_special_tokens) }
+        // a question quotes the responses, so only strict mode keeps their tokens as text
+        Options { max_length, is_literal: true, ..options.or_strict(self.strict_special_tokens) }
     }
 
     /// Finds the wording and the labels for each criterion of a row's rubric, or else of the judge's own.

@@ -3,6 +3,7 @@
 
 mod finish;
 mod fitted;
+mod forged;
 mod guesses;
 mod pairs;
 mod question;
@@ -23,6 +24,7 @@ use conversation::{
 };
 
 use self::fitted::LackingFeatures;
+use self::forged::MarkedInput;
 pub use self::question::{QuestionEncoder, QuestionText};
 use self::render::RenderOptions;
 use self::unread::{TemplateGaps, UnreadCheck};
@@ -445,16 +447,16 @@ impl Encoder {
         }
 
         let is_text = matches!(input.content, Content::Text(_));
-        let is_strict = (options.messages.is_strict() || self.is_always_strict) && !is_text;
+        let MarkedInput { input: marked, is_strict, has_markers } = self.mark_forged_tokens(input, options);
         let system_message = options.messages.system_message.unwrap_or_default();
         let texts = match &input.content {
             // the end tokens are appended to the ids, so that they are there exactly once
             Content::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
-            _ => self.render_texts(input, RenderOptions { is_strict, system_message }, keep_going),
+            _ => self.render_texts(&marked, RenderOptions { is_strict, system_message }, keep_going),
         };
         let mut texts: Vec<_> = texts.into_iter().map(|text| Ok(self.apply_ending(text?))).collect();
 
-        let tokenized = self.tokenize(&mut texts, options, is_strict, keep_going);
+        let tokenized = self.tokenize(&mut texts, options, &has_markers, keep_going);
 
         let end_ids = if is_text { &self.end_rule().ids[..] } else { &[] };
         let mut items = Vec::with_capacity(tokenized.ids.len());
@@ -463,7 +465,7 @@ impl Encoder {
                 (Err(ItemError { kind: ItemErrorKind::Unsplittable { .. }, .. }), Ok(text))
                     if options.truncate != Truncate::None =>
                 {
-                    self.encode_runaway(text, is_strict, end_ids, options)
+                    self.encode_runaway(text, has_markers[index], end_ids, options)
                 }
                 (ids, _) => ids.and_then(|ids| self.finish_tokenized(ids, end_ids, options)),
             };

@@ -29,7 +29,8 @@
 //!   that flag if there is a tokenizer.json. `add_bos_token: true` adds the rule if the post-processor has none. Token
 //!   ids from the caller are never changed.
 //! - **Special tokens inside content** (`<end_of_turn>` in a user's text) become the special token, as in Hugging Face.
-//!   The option `strict_special_tokens` encodes them as plain text; without it, [`Encoded::guesses`] names them.
+//!   In the policy's turns, BOS, EOS and the tokens around turns stay text, and [`Encoded::guesses`] names the others.
+//!   The option `strict_special_tokens` encodes all of them as plain text, in every message.
 //!   `sanitize_control_tokens` in tokenizer_config.json does so for every call, and also for tags such as `<think>`.
 //! - **The trainer's rule** ([`Sources::rule`]) may switch the BOS rule on or off, and end conversations with a token
 //!   ([`FinalToken`]). It selects the token at which the score is read ([`Pooling`]). [`Steps`] selects other

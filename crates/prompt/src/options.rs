@@ -11,6 +11,8 @@ pub struct Options {
     pub truncate: Truncate,
     /// The way in which conversations are read.
     pub messages: MessageOptions,
+    /// The token after which scores are read, if the caller names one. It never stays text by default.
+    pub step_token: Option<u32>,
     /// True to encode messages as transformers does, also where a reward must not: for scores that are known from there.
     pub is_literal: bool,
 }

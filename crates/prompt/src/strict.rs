@@ -44,6 +44,8 @@ pub(crate) struct ControlTokens {
     of_turns: Option<AhoCorasick>,
     /// The tokens that the template writes around turns. BOS and EOS are left out, because a plain text has them too.
     turn_markers: Option<AhoCorasick>,
+    /// Those tokens with BOS and EOS, without the tags of reasoning, and as far as the tokenizer can keep them as text.
+    structure: Vec<(u32, String)>,
 }
 
 impl ControlTokens {
@@ -58,15 +60,21 @@ impl ControlTokens {
         let turn_markers = token_search(tokenizer, |token| {
             is_markup_in(samples.as_deref().unwrap_or_default(), token) && !text_ends.contains(&Some(&token.content))
         });
+        let structure = structure_tokens(tokenizer, config, samples.as_deref().unwrap_or_default());
         if config.sanitize_control_tokens {
-            return Self { of_turns: all.clone(), all, turn_markers };
+            return Self { of_turns: all.clone(), all, turn_markers, structure };
         }
 
         let of_turns = token_search(tokenizer, |token| {
             let marks_reasoning = REASONING_TAGS.as_flattened().contains(&token.content.as_str());
             !marks_reasoning && (token.special || is_markup_in(samples.as_deref().unwrap_or(literals), token))
         });
-        Self { all, of_turns, turn_markers }
+        Self { all, of_turns, turn_markers, structure }
+    }
+
+    /// Returns the id and the text of each token that begins or ends a text or a turn.
+    pub(crate) fn structure(&self) -> &[(u32, String)] {
+        &self.structure
     }
 
     /// True if the template marks turns with tokens, and a text has none of them.
@@ -82,6 +90,26 @@ impl ControlTokens {
     }
 }
 
+fn structure_tokens(tokenizer: &Tokenizer, config: &Config, samples: &str) -> Vec<(u32, String)> {
+    let named = ["bos_token", "eos_token"].map(|name| tokenizer.token_id(config.special_tokens.get(name)?));
+    let mut text_ends = [&config.model.eos_token_ids[..], &tokenizer.end_rule().ids].concat();
+    text_ends.extend(named.into_iter().flatten().chain(tokenizer.bos_rule().id_and_count().map(|(id, _)| id)));
+
+    let mut tokens = Vec::new();
+    for token in tokenizer.added_tokens() {
+        let text = token.content.as_str();
+        if let Some(id) = tokenizer.token_id(text)
+            && (text_ends.contains(&id) || is_markup_in(samples, token))
+            && !REASONING_TAGS.as_flattened().contains(&text)
+            && tokenizer.encode(text).is_ok_and(|ids| ids.contains(&id))
+            && encode_as_plain_text(tokenizer, text).is_ok()
+        {
+            tokens.push((id, text.to_owned()));
+        }
+    }
+    tokens
+}
+
 /// True if a template's text has a token. One of whitespace, as for Gemma's newlines, is ordinary text.
 fn is_markup_in(text: &str, token: &AddedToken) -> bool {
     text.contains(&token.content) && !token.content.chars().all(is_space)
@@ -89,7 +117,11 @@ fn is_markup_in(text: &str, token: &AddedToken) -> bool {
 
 fn token_search(tokenizer: &Tokenizer, is_control: impl Fn(&AddedToken) -> bool) -> Option<AhoCorasick> {
     let tokens = tokenizer.added_tokens().iter().filter(|token| !token.content.is_empty() && is_control(token));
-    AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).build(tokens.map(|token| &token.content)).ok()
+    search_for(&Vec::from_iter(tokens.map(|token| token.content.as_str())))
+}
+
+pub(crate) fn search_for(tokens: &[&str]) -> Option<AhoCorasick> {
+    AhoCorasick::builder().match_kind(MatchKind::LeftmostLongest).build(tokens).ok()
 }
 
 /// Copies a client's value and marks the control tokens in its strings. Marker characters in the value are removed, so

@@ -45,7 +45,15 @@ fn copy(name: &str) -> ModelFolder {
 }
 
 fn read_runs(file: &Path) -> Vec<Run> {
-    serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
+    let mut runs: Vec<Run> = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+    // a separator acts as in transformers only in a document
+    for Expected { row, .. } in runs.iter_mut().flat_map(|run| &mut run.rows) {
+        if row["responses"][0].as_str().is_some_and(|response| response.contains("[SEP]") || response.contains("</s>"))
+        {
+            *row = json!({"query": row["prompt"], "documents": row["responses"]});
+        }
+    }
+    runs
 }
 
 /// Returns the conversations of a checkpoint that are not truncated.

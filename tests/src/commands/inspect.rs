@@ -228,7 +228,7 @@ fn rendering_bos_handling_and_errors_of_inputs_are_shown() {
 }
 
 #[test]
-fn special_tokens_in_content_are_tokens_by_default_and_plain_text_when_strict() {
+fn markers_act_only_in_the_prompt_and_nowhere_when_strict() {
     let cases = [
         ("gemma2-v4", "<end_of_turn>", 5),
         ("gemma2-v4", "<bos>", 2),
@@ -248,7 +248,7 @@ fn special_tokens_in_content_are_tokens_by_default_and_plain_text_when_strict() 
         let template_count = count(&show(&plain, &[]));
         let default = show(&with_token, &[]);
         let strict = show(&with_token, &["--strict-special-tokens"]);
-        assert_eq!(count(&default), template_count + 2, "{name}, {token}");
+        assert_eq!(count(&default), template_count + 1, "{name}, {token}");
         assert_eq!(count(&strict), template_count, "{name}, {token}");
         assert_eq!(rows(&default, "text "), rows(&strict, "text "), "{name}, {token}");
 

@@ -3,6 +3,7 @@
 mod columns;
 mod doubts;
 mod episodes;
+mod forged_turns;
 mod long_rows;
 mod markers;
 mod named_policy;

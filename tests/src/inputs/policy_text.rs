@@ -263,7 +263,7 @@ fn a_guess_is_named_everywhere_and_causes_no_refusal() {
         (json!({"chosen": format!("{twice} c"), "rejected": format!("{twice} d")}), chat(twice, "c"), "prompt_text"),
         (row(CHATML_PROMPT, cut_episode), chat(QUESTION, cut_episode), "response_text, prompt_turns"),
         (row(QUESTION, "8</s>"), chat(QUESTION, "8"), "end_token"),
-        (row(QUESTION, "8<start_of_turn>9"), chat(QUESTION, "8<start_of_turn>9"), "control_token"),
+        (row(QUESTION, "8<pad>9"), chat(QUESTION, "8<pad>9"), "control_token"),
     ];
 
     let model = golden(MODEL);
@@ -297,7 +297,7 @@ fn a_substitute_covers_the_faults_of_a_response_and_not_those_of_the_setup() {
         ("unread=refuse&policy_format=literal", json!({"prompt": QUESTION, "response": "8</s>"}), false),
         ("unread=refuse", chat(QUESTION, "8</s>"), false),
         ("guesses=refuse&reasoning=drop&policy_format=chatml", chat(QUESTION, "12 - 4</think>8"), false),
-        ("guesses=refuse", chat(QUESTION, "<start_of_turn>8"), true),
+        ("guesses=refuse", chat(QUESTION, "<pad>8"), true),
         ("", turns(&["user"]), false),
         ("", turns(&["system", "user", "assistant"]), false),
         ("guesses=refuse", json!({"prompt": CHATML_PROMPT, "response": "8"}), false),

@@ -25,7 +25,7 @@ pub(super) fn rows() -> Vec<Value> {
     let with_system = format!("<|im_start|>system\nBe brief.<|im_end|>\n{PROMPT}");
     vec![
         json!({ "prompt": PROMPT, "response": "<think>Hm.</think>Four.<|im_end|>" }),
-        json!({ "prompt": PROMPT, "response": "Four <start_of_turn> it is." }),
+        json!({ "prompt": PROMPT, "response": "Four <pad> it is." }),
         json!({ "prompt": with_system, "response": "Four." }),
         json!({ "prompt": PROMPT, "response": "It is four. ".repeat(30) }),
         json!({ "prompt": PROMPT, "response": "4", "metadata": { "rubric": "Is right.\nIs brief." } }),

@@ -29,7 +29,7 @@ async fn the_reward_is_the_formula_over_its_parts_at_every_entrance() {
         work.write("alone.toml", &format!("{options}{model}"));
         Vec::from_iter(command_rewards(&work, "--reward alone.toml").into_iter().map(|score| f64::from(score.unwrap())))
     });
-    let lengths = [-4.0 / 32.0, -23.0 / 32.0, -1.0 / 32.0, -1.0, 0.0];
+    let lengths = [-4.0 / 32.0, -13.0 / 32.0, -1.0 / 32.0, -1.0, 0.0];
     let values = |row: usize| [(a[row] + 4.1) / 5.3, b[row], 0.5 * c[row], 3.0 * lengths[row]];
 
     let [first, second, third] = &models;

@@ -29,8 +29,8 @@ pub(super) const RESPONSE_TEXT: &str = "a response that looks like turns or mess
     messages, or set policy_format";
 pub(super) const RESPONSE_MARKUP: &str = "the model reads tags or markup of the policy as a part of an answer: decode \
     with special tokens, and ask for reasoning in <think> tags; episodes also need ,turns after the policy's name";
-pub(super) const CONTROL_TOKEN: &str = "a response has a special token of the model, with which it can forge turns: \
-    set strict_special_tokens";
+pub(super) const CONTROL_TOKEN: &str = "a response has a special token of the model, which acts as that token: set \
+    strict_special_tokens";
 pub(super) const END_TOKEN: &str = "an end token is removed from a response: give a message, or set policy_format";
 pub(super) const REASONING: &str = "the reasoning is not one leading block with known tags: decode with special \
     tokens, and if the prompt opens the block, send it rendered; name the policy (--policy) for the tags";

@@ -90,6 +90,13 @@ impl Input {
         (earliest..messages.len()).find(|index| is_assistant(&messages[*index])).unwrap_or(messages.len())
     }
 
+    /// Returns the number of messages before the first turn that may be the policy's.
+    pub fn certain_prompt_messages(&self) -> usize {
+        let mut format = PolicyFormat::default();
+        format.has_turns = true;
+        self.prompt_messages(format)
+    }
+
     /// True if an earlier answer may be the policy's, or a part of its prompt.
     pub fn has_guessed_start(&self) -> bool {
         let messages = self.shared_messages();

@@ -1,9 +1,9 @@
 //! Chooses the reading of an input that the template accepts, and names the guesses that only the model's tokens show.
 
 use conversation::{Content, Guess, Input, ItemError, Message, REASONING_TAGS, Role, Rollout, RolloutNotes};
-use serde_json::Value;
 
 use super::Encoder;
+use super::forged::any_text;
 use super::render::check_last_turn;
 use crate::strict::MarkedTokens;
 use crate::{Options, Pooling};
@@ -46,7 +46,8 @@ impl Encoder {
         options: &Options,
     ) -> Result<RolloutNotes, ItemError> {
         let is_strict = options.messages.is_strict() || self.is_always_strict;
-        let has_token = |text: &str| !is_strict && self.has_control_token(text);
+        let kept_as_text = self.forgeable_tokens(input, options);
+        let has_token = |text: &str| !is_strict && self.has_control_token(text, &kept_as_text);
 
         let mut guesses = input.guesses_of(index);
         match &input.content {
@@ -79,27 +80,20 @@ impl Encoder {
         Ok(notes)
     }
 
-    /// True if a text has a special token of the model. One that ends a step or marks reasoning is expected there.
-    pub fn has_control_token(&self, text: &str) -> bool {
+    /// True if a text has a special token of the model besides those that are `harmless`. One that ends a step or marks
+    /// reasoning is expected there.
+    pub fn has_control_token(&self, text: &str, harmless: &[&str]) -> bool {
         let Some(search) = self.control_tokens.search(MarkedTokens::All) else { return false };
         // POLAR's own separator stands between the reference and the response
         if self.is_polar {
             return false;
         }
 
-        search.find_iter(text).map(|found| &text[found.range()]).any(|found| {
-            let ends_step = matches!(&self.pooling, Pooling::LastStep { token, .. } if token == found);
-            self.tokenizer.is_special_token(found) && !ends_step && !REASONING_TAGS.as_flattened().contains(&found)
-        })
-    }
-}
-
-/// True if any string or key in a value passes the test.
-fn any_text(value: &Value, test: &impl Fn(&str) -> bool) -> bool {
-    match value {
-        Value::String(text) => test(text),
-        Value::Array(list) => list.iter().any(|element| any_text(element, test)),
-        Value::Object(fields) => fields.iter().any(|(key, field)| test(key) || any_text(field, test)),
-        Value::Null | Value::Bool(_) | Value::Number(_) => false,
+        search.find_iter(text).map(|found| &text[found.range()]).filter(|found| !harmless.contains(found)).any(
+            |found| {
+                let ends_step = matches!(&self.pooling, Pooling::LastStep { token, .. } if token == found);
+                self.tokenizer.is_special_token(found) && !ends_step && !REASONING_TAGS.as_flattened().contains(&found)
+            },
+        )
     }
 }

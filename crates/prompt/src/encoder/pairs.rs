@@ -6,6 +6,7 @@
 use conversation::{Content, Guesses, Input, ItemError, ItemErrorKind, Message, Unread, unread_error};
 use serde_json::Value;
 
+use super::forged::MarkedInput;
 use super::render::{RenderOptions, check_last_turn};
 use super::{Encoder, locate_in_group};
 use crate::pair::{PairLayout, TextIds};
@@ -23,7 +24,7 @@ struct PairEncoder<'a> {
     encoder: &'a Encoder,
     layout: &'a PairLayout,
     options: &'a Options,
-    is_strict: bool,
+    marked: &'a MarkedInput<'a>,
     tokenized_bytes: usize,
 }
 
@@ -38,36 +39,37 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Batch {
-        let is_strict =
-            (options.messages.is_strict() || self.is_always_strict) && !matches!(input.content, Content::Text(_));
-        let mut encoder = PairEncoder { encoder: self, layout, options, is_strict, tokenized_bytes: 0 };
+        let marked = self.mark_forged_tokens(input, options);
+        let mut encoder = PairEncoder { encoder: self, layout, options, marked: &marked, tokenized_bytes: 0 };
         let check_wanted = || if keep_going() { Ok(()) } else { Err(ItemError::from(ItemErrorKind::Cancelled)) };
 
-        let items: Vec<_> = match (&input.content, self.find_pairs(input)) {
+        let items: Vec<_> = match (&input.content, self.find_pairs(&marked.input)) {
             (Content::TokenIds(ids), _) => vec![encoder.encode_ids(ids)],
             (_, Some(Err(error))) => vec![Err(error); conversation_count(input)],
             (_, Some(Ok(Pairs { responses, .. }))) if self.layout == Layout::Response => {
-                let encode = |response| {
+                let encode = |(index, response)| {
                     check_wanted()?;
-                    let first = encoder.tokenize_content("", response)?;
+                    let first = encoder.tokenize_response(index, response)?;
                     encoder.finish(&TextIds { first: &first, second: None }, Bos::Added)
                 };
-                responses.into_iter().map(encode).collect()
+                responses.into_iter().enumerate().map(encode).collect()
             }
             (_, Some(Ok(Pairs { prompt, responses }))) => {
-                let prompt_ids = encoder.tokenize_content(&self.query_prefix, &prompt);
-                let encode = |response| {
+                encoder.tokenized_bytes += prompt.len();
+                let prompt_ids = self.tokenize_content(&self.query_prefix, &prompt, marked.is_strict);
+                let encode = |(index, response)| {
                     check_wanted()?;
                     let first = prompt_ids.as_ref().map_err(Clone::clone)?;
-                    let second = encoder.tokenize_content("", response)?;
+                    let second = encoder.tokenize_response(index, response)?;
                     encoder.finish(&TextIds { first, second: Some(&second) }, Bos::Added)
                 };
-                responses.into_iter().map(encode).collect()
+                responses.into_iter().enumerate().map(encode).collect()
             }
             (_, None) => {
                 let system_message = options.messages.system_message.unwrap_or_default();
-                let texts = self.render_texts(input, RenderOptions { is_strict, system_message }, keep_going);
-                texts.into_iter().map(|text| check_wanted().and_then(|()| encoder.encode_text(&text?))).collect()
+                let render_options = RenderOptions { is_strict: marked.is_strict, system_message };
+                let texts = self.render_texts(&marked.input, render_options, keep_going).into_iter().enumerate();
+                texts.map(|(index, text)| check_wanted().and_then(|()| encoder.encode_text(index, &text?))).collect()
             }
         };
 
@@ -106,10 +108,23 @@ impl Encoder {
         self.tokenize_whole(&text, is_strict)
     }
 
+    /// Tokenizes the response of one conversation, as a text of its own.
+    pub(super) fn tokenize_response(
+        &self,
+        marked: &MarkedInput<'_>,
+        index: usize,
+        text: &str,
+    ) -> Result<Vec<u32>, ItemError> {
+        if marked.is_strict {
+            return self.tokenize_content("", text, true);
+        }
+        self.tokenize_whole(text, marked.has_markers[index])
+    }
+
     /// Tokenizes a whole text, because the lengths of both texts decide how they are truncated.
-    pub(super) fn tokenize_whole(&self, text: &str, is_strict: bool) -> Result<Vec<u32>, ItemError> {
+    pub(super) fn tokenize_whole(&self, text: &str, has_markers: bool) -> Result<Vec<u32>, ItemError> {
         let tokenizer = &self.tokenizer;
-        if is_strict && strict::is_marked(text) { strict::encode(tokenizer, text) } else { tokenizer.encode(text) }
+        if has_markers && strict::is_marked(text) { strict::encode(tokenizer, text) } else { tokenizer.encode(text) }
     }
 
     /// Returns the texts of an input; `None` if it has no messages, or a chat template renders them.
@@ -180,9 +195,9 @@ impl PairEncoder<'_> {
     }
 
     /// Encodes a single text. It gets the tokens at its start and its end unless it has them.
-    fn encode_text(&mut self, text: &str) -> Result<Encoded, ItemError> {
+    fn encode_text(&mut self, index: usize, text: &str) -> Result<Encoded, ItemError> {
         self.tokenized_bytes += text.len();
-        let ids = self.encoder.tokenize_whole(text, self.is_strict)?;
+        let ids = self.encoder.tokenize_whole(text, self.marked.has_markers[index])?;
         let after_start = ids.strip_prefix(&[self.layout.start]);
         let first = after_start.unwrap_or(&ids);
         let first = first.strip_suffix(&[self.layout.separator]).unwrap_or(first);
@@ -190,9 +205,9 @@ impl PairEncoder<'_> {
         self.finish(&TextIds { first, second: None }, if after_start.is_some() { Bos::Kept } else { Bos::Added })
     }
 
-    fn tokenize_content(&mut self, prefix: &str, text: &str) -> Result<Vec<u32>, ItemError> {
+    fn tokenize_response(&mut self, index: usize, text: &str) -> Result<Vec<u32>, ItemError> {
         self.tokenized_bytes += text.len();
-        self.encoder.tokenize_content(prefix, text, self.is_strict)
+        self.encoder.tokenize_response(self.marked, index, text)
     }
 
     fn finish(&self, texts: &TextIds<'_>, bos: Bos) -> Result<Encoded, ItemError> {

@@ -45,8 +45,8 @@ impl Encoder {
         options: &Options,
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> Option<Batch> {
-        let is_strict = options.messages.is_strict() || self.is_always_strict;
-        let Pairs { prompt, responses } = match self.find_pairs(input)? {
+        let marked = self.mark_forged_tokens(input, options);
+        let Pairs { prompt, responses } = match self.find_pairs(&marked.input)? {
             Ok(pairs) => pairs,
             Err(error) => {
                 let items = vec![Err(error); conversation_count(input)];
@@ -54,12 +54,12 @@ impl Encoder {
             }
         };
 
-        let query = self.tokenize_content(&self.query_prefix, &prompt, is_strict);
-        let encode = |response| -> Result<Encoded, ItemError> {
+        let query = self.tokenize_content(&self.query_prefix, &prompt, marked.is_strict);
+        let encode = |index, response| -> Result<Encoded, ItemError> {
             if !keep_going() {
                 return Err(ItemErrorKind::Cancelled.into());
             }
-            let document = self.tokenize_content("", response, is_strict)?;
+            let document = self.tokenize_response(&marked, index, response)?;
             let (ids, truncated_from) = tokens.join(query.as_ref().map_err(Clone::clone)?, &document, options)?;
             let bos = if tokens.before.is_empty() { Bos::NotUsed } else { Bos::Added };
             Ok(Encoded { truncated_from, ..self.finish(ids, &[], bos, options)? })
@@ -67,7 +67,7 @@ impl Encoder {
 
         let mut batch = Batch { items: Vec::new(), tokenized_bytes: prompt.len(), prompt_tokens: 0 };
         for (index, response) in responses.into_iter().enumerate() {
-            batch.items.push(encode(response).map_err(|error| locate_in_group(error, input, index)));
+            batch.items.push(encode(index, response).map_err(|error| locate_in_group(error, input, index)));
             batch.tokenized_bytes += response.len();
         }
         UnreadCheck { encoder: self, input, options, keep_going }.apply(&mut batch.items, &self.render_pairs(input)?);

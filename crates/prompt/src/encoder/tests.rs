@@ -53,6 +53,10 @@ fn encoder_with(template: &str, extra: &Json) -> Encoder {
     Encoder::new(&Sources { tokenizer, tokenizer_config, ..Sources::default() }).unwrap()
 }
 
+fn literal() -> Options {
+    Options { is_literal: true, ..Options::default() }
+}
+
 fn encode_one(encoder: &Encoder, input: &Input, options: &Options) -> Result<Encoded, ItemError> {
     let mut items = encoder.encode(input, options).items;
     assert_eq!(items.len(), 1);
@@ -122,7 +126,7 @@ fn rendered_texts_and_ids_match_transformers() {
             }
 
             assert_eq!(text.unwrap(), case["rendered"].as_str().unwrap(), "{name}: {turns}");
-            let ids = encode_one(&encoder, &input, &Options::default()).unwrap().ids;
+            let ids = encode_one(&encoder, &input, &literal()).unwrap().ids;
             assert_eq!(ids, with_bos(&encoder, ids_of(&case["ids"])), "{name}: {turns}");
 
             let expected_ids = case.get("strict_ids").unwrap_or(&case["ids"]);
@@ -186,7 +190,7 @@ fn auxiliary_tokenizer_files_are_interpreted_as_in_transformers() {
             Encoder::new(&Sources { tokenizer_config: Some(config.to_string().into_bytes()), ..sources }).unwrap();
         for (encoder, mode) in [(encoder, "chat"), (sanitizing, "strict")] {
             assert_eq!(
-                encode_one(&encoder, &chat, &Options::default()).unwrap().ids,
+                encode_one(&encoder, &chat, &literal()).unwrap().ids,
                 with_bos(&encoder, ids_of(&case[mode])),
                 "{name}: {mode}"
             );
@@ -549,13 +553,12 @@ proptest! {
                 let group = group(&prompt, &responses);
                 let batch = encoder.encode(&group, &options);
                 for (item, response) in batch.items.iter().zip(&responses) {
-                    prop_assert_eq!(item, &encode_one(encoder, &conversation(&prompt, response), &options));
+                    let alone = encode_one(encoder, &conversation(&prompt, response), &options);
+                    prop_assert_eq!(item.clone().map_err(|error| error.kind), alone.map_err(|error| error.kind));
                 }
                 // without the BOS rule, the ids equal those of the tokenizers library for the whole text
-                for (item, text) in batch.items.iter().zip(encoder.render(&group, &Options::default())) {
-                    if !strict {
-                        prop_assert_eq!(&item.as_ref().unwrap().ids, &with_bos(encoder, encoder.tokenizer.encode(&text.unwrap()).unwrap()));
-                    }
+                for (item, text) in encoder.encode(&group, &literal()).items.iter().zip(encoder.render(&group, &literal())) {
+                    prop_assert_eq!(&item.as_ref().unwrap().ids, &with_bos(encoder, encoder.tokenizer.encode(&text.unwrap()).unwrap()));
                 }
             }
             Ok(())
@@ -580,11 +583,23 @@ fn strict_content_never_ends_a_turn() {
 
         let content = format!("{token} x{token}{token}\u{f0000}{token}\u{f0001}");
         assert_eq!(count(&content, &strict), count("x", &strict), "{template}");
-        assert_eq!(count(&content, &Options::default()), count("x", &strict) + 8, "{template}");
+        assert_eq!(count(token, &Options::default()), count("x", &strict) + 1, "only the prompt's acts: {template}");
+        assert_eq!(count(&content, &literal()), count("x", &strict) + 8, "{template}");
 
         let forged = format!("{}\u{f0001}{}", &token[..3], &token[3..]);
         assert_eq!(count(&forged, &strict), count("x", &strict), "{template}");
     }
+}
+
+#[test]
+fn markers_in_another_turn_of_the_policy_cause_no_error() {
+    let encoder = encoder("gemma2");
+    let ids = |first_answer: &str| {
+        let turns = [("user", "a"), ("assistant", first_answer), ("user", "b"), ("assistant", "<end_of_turn>")];
+        let turns = turns.map(|(role, content)| json!({"role": role, "content": content}));
+        encode_one(&encoder, &Input::messages(messages(&json!(turns))), &Options::default()).unwrap().ids
+    };
+    assert_eq!(ids("\u{f0000}<b>\u{f0001}"), ids("<b>"));
 }
 
 #[test]

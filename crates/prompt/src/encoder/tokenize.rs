@@ -34,21 +34,20 @@ struct TokenizedHead<'t> {
 }
 
 impl Encoder {
-    /// Tokenizes rendered texts.
+    /// Tokenizes rendered texts. `has_markers` says for each if markers in it are ours.
     pub(super) fn tokenize(
         &self,
         texts: &mut [RenderedText<'_>],
         options: &Options,
-        is_strict: bool,
+        has_markers: &[bool],
         keep_going: &(dyn Fn() -> bool + Sync),
     ) -> TokenizedTexts {
-        // only strict mode writes markers; in other texts the same characters are the client's own
-        let is_marked = |text: &str| is_strict && strict::is_marked(text);
+        let is_marked = |index: usize, text: &str| has_markers[index] && strict::is_marked(text);
         let limits = EncodeLimits { max_tokens: options.max_length.unwrap_or(usize::MAX), keep_going };
 
-        for rendered in &mut *texts {
+        for (index, rendered) in texts.iter_mut().enumerate() {
             if let Ok(text) = rendered
-                && !is_marked(text)
+                && !is_marked(index, text)
                 && let Some(too_long) = self.exceeds_limit_by_size(text, options)
             {
                 *rendered = Err(too_long.into());
@@ -56,20 +55,21 @@ impl Encoder {
         }
 
         let valid_texts: Vec<&str> = texts.iter().flatten().map(AsRef::as_ref).collect();
-        let has_markers = valid_texts.iter().any(|text| is_marked(text));
-        let head_text = if has_markers { "" } else { self.find_head(&valid_texts) };
+        let is_any_marked =
+            texts.iter().enumerate().any(|(index, text)| text.as_ref().is_ok_and(|text| is_marked(index, text)));
+        let head_text = if is_any_marked { "" } else { self.find_head(&valid_texts) };
         let head = self.tokenize_head(head_text, &limits);
 
         let mut tokenized_bytes = if head.was_cached { 0 } else { head.text.len() };
         let mut ids = Vec::with_capacity(texts.len());
-        for rendered in &*texts {
+        for (index, rendered) in texts.iter().enumerate() {
             ids.push(match rendered {
                 Err(error) => Err(error.clone()),
                 // short texts finish before the tokenizer's next check, so check before each
                 Ok(_) if !keep_going() => Err(ItemErrorKind::Cancelled.into()),
                 Ok(text) => {
                     tokenized_bytes += text.len() - head.text.len();
-                    if is_marked(text) {
+                    if is_marked(index, text) {
                         strict::encode(&self.tokenizer, text)
                     } else {
                         self.tokenize_with_head(text, &head, options.truncate, &limits)
@@ -86,7 +86,7 @@ impl Encoder {
     pub(super) fn encode_runaway(
         &self,
         text: &str,
-        is_strict: bool,
+        has_markers: bool,
         end_ids: &[u32],
         options: &Options,
     ) -> Result<Encoded, ItemError> {
@@ -99,7 +99,7 @@ impl Encoder {
             &text[..(0..max_bytes).rfind(can_cut).unwrap_or(0)]
         };
 
-        let encoded = self.finish_tokenized(self.tokenize_whole(kept, is_strict)?, end_ids, options)?;
+        let encoded = self.finish_tokenized(self.tokenize_whole(kept, has_markers)?, end_ids, options)?;
         let min_tokens = encoded.truncated_from.unwrap_or(encoded.ids.len()) + 1;
         Ok(Encoded { truncated_from: Some(min_tokens), ..encoded })
     }

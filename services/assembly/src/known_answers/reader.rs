@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
-use prompt::{Encoder, Options};
+use conversation::{ColumnNames, Conversations, Guess, JsonRow, Named as _, Record as _};
+use prompt::{Encoder, Layout, Options};
 use protocol::{KnownAnswer, KnownAnswers};
 use reward::Reward;
 use serde_json::Value;
@@ -106,18 +106,24 @@ impl AnswerReader {
         Some(scores)
     }
 
-    fn encoding(&self) -> Options {
+    fn encoding(&self, row: &JsonRow<'_>) -> Options {
+        // A score of `assay score` has the reading of a reward, unless its row names a token that has acted. An
+        // encoder model without a choice has given none to a conversation but that of a pair.
+        let has_acted = row.json_text("guesses").is_some_and(|names| names.contains(Guess::ControlToken.as_str()));
+        let is_literal = !is_scored(row) || has_acted || self.encoder.layout() == Layout::ExplicitPair;
+
         let options = &self.reward.options;
         Options {
             max_length: Some(options.max_length.map_or(self.max_length, |length| length.min(self.max_length))),
             truncate: options.truncation.unwrap_or_default(),
             messages: options.messages,
-            is_literal: true,
+            step_token: options.step_token.as_deref().and_then(|token| self.encoder.token_id(token)),
+            is_literal,
         }
     }
 
     fn read_row(&self, row: &JsonRow<'_>, scores: &[Option<f32>], place: &str) -> Result<Vec<KnownAnswer>, String> {
-        let options = self.encoding();
+        let options = self.encoding(row);
         let Conversations { failures, inputs, .. } =
             Conversations::read(row, &ColumnNames::default(), options.messages.reading());
         if let Some(failure) = failures.iter().flatten().next() {
@@ -145,7 +151,7 @@ impl AnswerReader {
 
 /// Reads the column `expected`: a score, or a list with one for each conversation. `assay score` calls it `scores`.
 fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<Option<f32>>, String> {
-    let is_scored = row.json_text("expected").is_none() && row.json_text("scores").is_some();
+    let is_scored = is_scored(row);
     let entries = match column(row, if is_scored { "scores" } else { "expected" }).unwrap_or_default() {
         Value::Array(entries) => entries,
         entry => vec![entry],
@@ -163,6 +169,11 @@ fn expected_scores(row: &JsonRow<'_>) -> Result<Vec<Option<f32>>, String> {
         scores.push(if is_fallback { None } else { Some(finite_number(entry).ok_or(problem)?) });
     }
     Ok(scores)
+}
+
+/// True for a row that `assay score` has written.
+fn is_scored(row: &JsonRow<'_>) -> bool {
+    row.json_text("expected").is_none() && row.json_text("scores").is_some()
 }
 
 fn tolerance(row: &JsonRow<'_>) -> Result<Option<f32>, String> {

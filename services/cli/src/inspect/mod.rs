@@ -92,6 +92,9 @@ fn show_rows(rules: RowRules, model: InspectedModel, path: &Path) -> Result<Exit
     }
 
     let steps = steps_after(args.step_token.as_deref(), &encoder)?;
+    if let Steps::After(id) = steps {
+        options.step_token = Some(id);
+    }
     let needs = rules.needs(options.messages.rubric_lines);
     let reading = ReadOptions { skips_prompt: rules.skips_prompt, ..options.messages.reading() };
     let rows = RowReader { rubric: args.rubric.json(), ..RowReader::new(args.columns.clone(), reading, needs) };

@@ -42,7 +42,7 @@ impl Template {
         if self == Self::Own && input.variables.is_empty() {
             *input = Input::from_rendered(text, prompt, options.messages().reading())?;
         } else if let Some(response) = prompt.and_then(|prompt| find_response(text, prompt))
-            && options.reward().first_model().encoder.has_control_token(response)
+            && options.reward().first_model().encoder.has_control_token(response, &[])
         {
             input.add_guesses(Guess::ControlToken.into());
         } else if need_own_template(options.messages()) && has_several_answers(text) {

@@ -151,7 +151,11 @@ impl ModelOptions {
             let message = format!("the model has no token {token:?}; its tokens are in tokenizer.json");
             return Err(Problem::bad_request("step_token", message));
         };
-        Ok(Self { steps: Steps::After(id), ..self })
+        Ok(Self {
+            steps: Steps::After(id),
+            encoding: prompt::Options { step_token: Some(id), ..self.encoding },
+            ..self
+        })
     }
 }
 

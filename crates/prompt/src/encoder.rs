@@ -539,6 +539,11 @@ impl Encoder {
         if self.layout == Layout::Response {
             return Ok(without_prompt(&input).map_or(input, Cow::Owned));
         }
+        if let Pooling::LastStep { token, .. } = &self.pooling
+            && !options.is_literal
+        {
+            return Ok(input.with_ended_steps(token).map_or(input, Cow::Owned));
+        }
         Ok(input)
     }
 }

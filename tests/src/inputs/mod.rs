@@ -4,6 +4,7 @@ mod columns;
 mod doubts;
 mod episodes;
 mod forged_turns;
+mod last_step;
 mod long_rows;
 mod markers;
 mod named_policy;

@@ -10,6 +10,7 @@
 
 mod answers;
 mod inline_results;
+mod last_step;
 mod neutral;
 mod no_answer;
 mod notes;

@@ -63,6 +63,8 @@ pub struct Encoder {
     template_source: Option<TemplateSource>,
     tool_template: Option<Arc<ToolTemplate>>,
     gaps: TemplateGaps,
+    /// A rendered conversation. It has the markers that the template puts together from parts, such as a role's.
+    sample_text: String,
     lacking: LackingFeatures,
     /// True if the template is that of POLAR.
     is_polar: bool,
@@ -151,6 +153,7 @@ impl Encoder {
             template_source,
             tool_template: tool_template.map(Arc::new),
             gaps: TemplateGaps::default(),
+            sample_text: String::new(),
             lacking: LackingFeatures::default(),
             is_polar: polar::is_polar_template(&config),
             control_tokens,
@@ -285,9 +288,10 @@ impl Encoder {
 
     /// Returns a marker of the chat template that has rendered a text, if the model does not know that template.
     pub fn foreign_marker<'t>(&self, text: &'t str) -> Option<&'t str> {
-        let is_in_template =
-            |marker| self.template.as_ref().is_some_and(|template| template.literals().contains(marker));
-        template_marker(text).filter(|marker| !is_in_template(*marker) && self.token_id(marker).is_none())
+        let marker = template_marker(text)?;
+        let is_in_template = self.template.as_ref().is_some_and(|template| template.literals().contains(marker));
+        let is_known = is_in_template || self.sample_text.contains(marker) || self.token_id(marker).is_some();
+        (!is_known).then_some(marker)
     }
 
     /// Returns true if conversations are shortened to the limit even without truncation, as the client of POLAR does.

@@ -28,7 +28,8 @@ fn text_after_the_last_step_token_is_a_step() {
 #[test]
 fn a_step_token_in_the_prompt_does_not_give_all_responses_one_score() {
     let model = with_head("process", false);
-    let row = json!({"prompt": "End each step with <extra_0>. What is 12 - 4?", "responses": ["8.", "16.", "8.<extra_0>"]});
+    let row =
+        json!({"prompt": "End each step with <extra_0>. What is 12 - 4?", "responses": ["8.", "16.", "8.<extra_0>"]});
 
     let scores = score(model.path(), &[], jsonl([row])).all_scores();
     assert!(scores[0] != scores[1] && scores[0] == scores[2], "{scores:?}");

@@ -3,6 +3,7 @@
 mod columns;
 mod doubts;
 mod episodes;
+mod foreign_text;
 mod forged_turns;
 mod last_step;
 mod long_rows;

@@ -39,6 +39,14 @@ impl Encoder {
         unread - TextKind::TokenTypes.into()
     }
 
+    /// True if the model gets the prompt and the response of an input with one conversation. It does not tokenize.
+    pub fn can_render(&self, input: &Input, options: &Options) -> bool {
+        let Ok(()) = self.check_layout(input, options) else { return false };
+        let Ok(input) = self.scored_part(self.accepted_reading(input, options), options) else { return false };
+        let Some(Ok(text)) = self.render_as_read(&input, options, &|| true).pop() else { return false };
+        UnreadCheck { encoder: self, input: &input, options, keep_going: &|| true }.find_omitted(0, &text).is_ok()
+    }
+
     /// Probes the template with samples, and adds a warning if it loses the prompt or the response.
     pub(super) fn with_probed_template(mut self) -> Self {
         use Role::{Assistant, System, User};
@@ -48,6 +56,8 @@ impl Encoder {
             return self;
         }
 
+        self.sample_text =
+            self.render(&sample(&[User, Assistant]), &Options::default()).into_iter().flatten().collect();
         let lost = self.probe_sample(&[User, Assistant]).lost;
         self.gaps = TemplateGaps {
             lost,
@@ -66,8 +76,7 @@ impl Encoder {
 
     /// Probes a conversation with these roles. One that the template refuses has no omissions.
     fn probe_sample(&self, roles: &[Role]) -> Omissions {
-        let sample = Input::messages(roles.iter().map(|role| Message::new(*role, "a")).collect());
-        self.probe(&sample).unwrap_or_default()
+        self.probe(&sample(roles)).unwrap_or_default()
     }
 
     /// Returns the texts that the template leaves out of a sample; `None` if it refuses the sample.
@@ -80,6 +89,10 @@ impl Encoder {
     fn render_marked(&self, probe: &mut Probe, conversation: &Input, options: &Options) -> Option<String> {
         self.render_as_read(&probe.mark_input(conversation).ok()?, options, &|| true).pop()?.ok()
     }
+}
+
+fn sample(roles: &[Role]) -> Input {
+    Input::messages(roles.iter().map(|role| Message::new(*role, "a")).collect())
 }
 
 // === impl UnreadCheck ===

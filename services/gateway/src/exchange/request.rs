@@ -32,7 +32,7 @@ use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::scores::{
     ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
 };
-use super::template::{Template, need_own_template, reads_plain_text, warn_of_foreign_text};
+use super::template::{Template, need_own_template, parse_foreign_rollout, reads_plain_text, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{
@@ -300,13 +300,8 @@ impl DialectRequest {
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
         let template = self.choose_template(&chosen, &options, params.policy_prompts.is_some())?;
-        let prompts = params.policy_prompts.take().unwrap_or_default();
-        let Inputs { list, field, is_list } = &mut params.inputs;
-        for (index, input) in list.iter_mut().enumerate() {
-            let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
-            let path = || error_path(field, is_list.then_some(index), &ErrorPath::default());
-            template.apply(input, prompt, &options).map_err(|error| Problem::from(&error.kind.at(path())))?;
-        }
+        let template = self.apply_template(template, params, &options)?;
+        let list = &mut params.inputs.list;
 
         // an address with `template=given` has decided
         let warning =
@@ -321,6 +316,32 @@ impl DialectRequest {
             }
         }
         Ok(PreparedCall { caller, options, text_parameter, template, warning: warning.or(label_warning) })
+    }
+
+    /// Reads the inputs under a template. Returns `own` also if a foreign rollout has needed it.
+    fn apply_template(
+        &self,
+        template: Template,
+        params: &mut ScoreParams,
+        options: &CallOptions,
+    ) -> Result<Template, Problem> {
+        let is_undecided = template == Template::Given && self.address()?.template.is_none();
+        let parses_foreign = is_undecided && params.policy_prompts.is_some();
+        let prompts = params.policy_prompts.take().unwrap_or_default();
+        let Inputs { list, field, is_list } = &mut params.inputs;
+
+        let mut used = template;
+        for (index, input) in list.iter_mut().enumerate() {
+            let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
+            if parses_foreign && let Some(parsed) = parse_foreign_rollout(input, prompt, options) {
+                *input = parsed;
+                used = Template::Own;
+                continue;
+            }
+            let path = || error_path(field, is_list.then_some(index), &ErrorPath::default());
+            template.apply(input, prompt, options).map_err(|error| Problem::from(&error.kind.at(path())))?;
+        }
+        Ok(used)
     }
 
     /// Returns the template that the model needs, or that the address or the settings choose.

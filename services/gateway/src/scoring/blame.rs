@@ -19,7 +19,7 @@
 
 use std::iter;
 
-use conversation::{Input, PolicyFormat, ReadOptions};
+use conversation::{Guess, Input, PolicyFormat, ReadOptions};
 use proto::v1::{ProblemCode as Code, Status};
 use protocol::ReadoutKind;
 use reward::FallbackReason;
@@ -86,9 +86,10 @@ impl Trial<'_> {
     }
 
     /// Returns true if a reward file's limit does not even hold the first question. No release has covered that, except
-    /// in an episode that ends with its environment.
+    /// in an episode that ends with its environment, and in a text whose turns are a guess.
     fn refuses_question(&self, content: &Input, format: PolicyFormat) -> bool {
         self.options.model.definition.kind.has_file()
+            && !content.guesses_of(0).contains(Guess::PromptTurns)
             && content.without_closing_turns(format).is_none()
             && self.exceeds_limit(content.first_question_alone(format))
     }

@@ -22,7 +22,8 @@ import pytest
 from chart import ROOT
 from cluster import DEMO, PROMPT, RESPONSES, Cluster, Scrape, Service, alerts_of, start_cluster, until
 
-THE_27B = "Skywork-Reward-Gemma-2-27B-v0.2"
+# Replicas of this model serve although they miss its card.
+SKYWORK_V2 = "Skywork-Reward-V2-Llama-3.1-8B"
 # the sections of `assay check` about the cluster, and not about this machine or its open ports
 CLUSTER_SECTIONS = ("replicas", "workers", "leaders", "gateways")
 VIEWS = ("outside", "gateway", "shard")
@@ -235,7 +236,7 @@ def missed_card(cluster: Cluster) -> Iterator[str]:
     assert cluster.assay("status").stdout.count("(the model card: missed)") == 2
     yield "wrong"
 
-    cluster.run("score", THE_27B, "--with-input", f"--input={ROOT}/docs/model-card.jsonl", "--output=mine.jsonl")
+    cluster.run("score", SKYWORK_V2, "--with-input", f"--input={ROOT}/docs/model-card.jsonl", "--output=mine.jsonl")
     for shard in cluster.shards:
         shard.flags.append("--known-answers=mine.jsonl")
     cluster.restart_shards()
@@ -252,8 +253,8 @@ def missed_card_until_promotion(cluster: Cluster) -> Iterator[str]:
 
 
 def missed_card_of_candidate(cluster: Cluster) -> Iterator[str]:
-    shutil.copytree(DEMO, cluster.folder / THE_27B)
-    cluster.run("models", "load", str(cluster.folder / THE_27B))
+    shutil.copytree(DEMO, cluster.folder / SKYWORK_V2)
+    cluster.run("models", "load", str(cluster.folder / SKYWORK_V2))
     cluster.until_ready()
     yield "wrong"
     cluster.run("models", "promote", "2")
@@ -392,8 +393,8 @@ STATES = [
     State(rolling_restart),
     State(one_url),
     State(paused_gateway),
-    State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", THE_27B, found_by=VIEWS),
-    State(missed_card_until_promotion, "misses the known answers", "AssayModelMissesItsCard", THE_27B),
+    State(missed_card, "misses the known answers of the model card", "AssayModelMissesItsCard", SKYWORK_V2, found_by=VIEWS),
+    State(missed_card_until_promotion, "misses the known answers", "AssayModelMissesItsCard", SKYWORK_V2),
     State(missed_card_of_candidate, "misses the known answers", "AssayModelMissesItsCard"),
     State(edited_reward, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),
     State(edited_reward_after_replacement, "the promoted generation 2 is served instead", "AssayWeightsAreIgnored", found_by=VIEWS),

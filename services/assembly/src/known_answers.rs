@@ -32,14 +32,15 @@ pub const ANSWERS_FILE: &str = "known_answers.jsonl";
 pub(crate) struct ModelCard {
     name: &'static str,
     scores: [f32; 2],
-    /// True if they also decide whether an engine may serve. At a replica, a miss only causes a warning.
-    pub(crate) proves_engines: bool,
+    /// True if they decide whether a replica or an engine may serve. Otherwise a replica that misses them warns, and an
+    /// engine needs other known answers.
+    is_binding: bool,
 }
 
 const MODEL_CARDS: [ModelCard; 3] = [
-    ModelCard { name: "Skywork-Reward-Gemma-2-27B-v0.2", scores: [0.5625, -8.5], proves_engines: true },
-    ModelCard { name: "Skywork-Reward-Llama-3.1-8B-v0.2", scores: [13.6875, -9.1875], proves_engines: true },
-    ModelCard { name: "Skywork-Reward-V2-Llama-3.1-8B", scores: [23.0, 3.59375], proves_engines: false },
+    ModelCard { name: "Skywork-Reward-Gemma-2-27B-v0.2", scores: [0.5625, -8.5], is_binding: true },
+    ModelCard { name: "Skywork-Reward-Llama-3.1-8B-v0.2", scores: [13.6875, -9.1875], is_binding: true },
+    ModelCard { name: "Skywork-Reward-V2-Llama-3.1-8B", scores: [23.0, 3.59375], is_binding: false },
 ];
 
 /// Returns the known answers in the `file` of the settings, or else those that come with the weights.
@@ -69,7 +70,8 @@ pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -
 fn read_own_answers(model: &OpenModel, step_tokens: usize, reward: &Reward) -> Result<Option<AnswerFile>> {
     let (_, variant) = variant_of(model, reward);
     let Some(source) = AnswerSource::of_variant(model, variant) else { return Ok(None) };
-    Ok(reader_for(model, step_tokens, reward)?.read(&source)?.map(AnswerFile::from))
+    let known = reader_for(model, step_tokens, reward)?.read(&source)?;
+    Ok(known.map(|known| AnswerFile { may_miss_card: !source.is_binding(), ..known.into() }))
 }
 
 /// Reads a file as the scores of each reward of a file, of the model itself, and of each named adapter.
@@ -91,7 +93,7 @@ fn read_for_each_reward(model: &OpenModel, file: &Path, rewards: &[Reward], step
         return Err(first_error.unwrap_or(lacks_head));
     }
     readings.dedup();
-    Ok(AnswerFile { readings })
+    Ok(AnswerFile { readings, may_miss_card: false })
 }
 
 fn are_parts_of_one_reward(a: &Reward, b: &Reward) -> bool {
@@ -154,6 +156,11 @@ impl AnswerSource {
             }
             (false, true) => None,
         }
+    }
+
+    /// Returns true if these answers decide whether the model is served.
+    pub(crate) fn is_binding(&self) -> bool {
+        !matches!(self, Self::ModelCard(card) if !card.is_binding)
     }
 
     /// With an adapter, the answers of the base do not count.

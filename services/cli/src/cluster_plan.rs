@@ -192,6 +192,10 @@ impl ClusterSpec<'_> {
             for options in workers.iter_mut().flatten().flat_map(|model| &mut model.configured) {
                 options.linger = STEP_LINGER;
                 options.probe_tokens = 1;
+                // a job is the way to find the cause of a miss, and to make other known answers
+                for file in &mut options.known_answers {
+                    file.may_miss_card = true;
+                }
             }
         }
 

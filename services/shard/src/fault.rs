@@ -78,6 +78,14 @@ pub enum Fault {
          their tolerance"
     )]
     KnownAnswers(String),
+    /// The scores differ from those of the model card, as this text says.
+    #[error(
+        "the scores miss {0}; check the weights and the device (docs/runbook.md#assaymodelmissesitscard); to replace the \
+         card's scores by your own, run `assay score MODEL --input ROWS.jsonl --with-input --output \
+         known_answers.jsonl`, and start with --known-answers known_answers.jsonl, also for a model from the hub; for \
+         `assay models load`, download the weights into a folder, and put that file there"
+    )]
+    ModelCard(String),
     /// The canary does not have the bits that it had at the start.
     #[error(
         "the replica is faulty: its canary has other bits than at the start; test the memory and the devices of its \

@@ -10,6 +10,8 @@ use crate::fault::Fault;
 pub struct AnswerFile {
     /// The readings, most likely first.
     pub readings: Vec<AnswerReading>,
+    /// True if a replica may miss the scores of a model card, and then only warns.
+    pub may_miss_card: bool,
 }
 
 /// The known answers with the adapter and the options of one reward.
@@ -40,15 +42,20 @@ impl AnswerReading {
 
 impl From<KnownAnswers> for AnswerFile {
     fn from(known: KnownAnswers) -> Self {
-        Self { readings: vec![AnswerReading { parts: vec![known], unchecked: Vec::new() }] }
+        Self { readings: vec![AnswerReading { parts: vec![known], unchecked: Vec::new() }], may_miss_card: false }
     }
 }
 
-/// Compares a replica's scores with the known ones. Those of a model card cause only a warning.
+/// Compares a replica's scores with the known ones.
 ///
 /// # Errors
-/// [`Fault::KnownAnswers`] if they miss those of a file.
-pub(crate) fn check(known: &KnownAnswers, found: &[f32], precision: Precision) -> Result<(), Fault> {
+/// If they miss those of a file, or those of a model card without `may_miss_card`.
+pub(crate) fn check(
+    known: &KnownAnswers,
+    found: &[f32],
+    precision: Precision,
+    may_miss_card: bool,
+) -> Result<(), Fault> {
     let advice = match known.file {
         Some(_) => "compare it with answers that were computed in f32",
         None => "pass scores of your own with --known-answers",
@@ -59,6 +66,7 @@ pub(crate) fn check(known: &KnownAnswers, found: &[f32], precision: Precision) -
             tracing::info!(origin = known.origin(), count = found.len(), %error, "the known answers are right");
         }
         Agreement::Missed(differences) if known.file.is_some() => return Err(Fault::KnownAnswers(differences)),
+        Agreement::Missed(differences) if !may_miss_card => return Err(Fault::ModelCard(differences)),
         Agreement::Missed(differences) | Agreement::Doubtful(differences) => tracing::warn!(
             "the scores differ from {differences}; the cause may be rounding, other weights under the same name, or a \
              fault: before you trust this replica, {advice}"

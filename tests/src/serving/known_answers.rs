@@ -1,6 +1,7 @@
 //! Tests conversations with known scores: a replica that does not reproduce them does not serve.
 
 use std::fs;
+use std::path::Path;
 
 use serde_json::{Value, json};
 use tests::{EOS_PAD, golden, repo_root};
@@ -115,7 +116,7 @@ fn an_invalid_row_is_named_with_its_line() {
 }
 
 #[test]
-fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
+fn a_local_command_warns_of_other_weights_under_the_name_of_a_skywork_model() {
     let parent = tempfile::tempdir().unwrap();
     let in_cache = "models--Skywork--Skywork-Reward-Llama-3.1-8B-v0.2/snapshots/0123";
     for (path, expected) in [
@@ -136,6 +137,64 @@ fn other_weights_under_the_name_of_a_skywork_model_cause_a_warning() {
     let sibling = parent.path().join("Skywork-Reward-V2-Llama-3.1-8B-40M");
     std::os::unix::fs::symlink(golden("gemma2-v4"), &sibling).unwrap();
     assert!(!score(&sibling, &[], question()).call.stderr.contains("model card"));
+}
+
+/// Copies a golden checkpoint into a folder with this name, and returns its path.
+fn copy_as(parent: &Path, name: &str) -> String {
+    let folder = parent.join(name);
+    fs::create_dir(&folder).unwrap();
+    for file in fs::read_dir(golden("gemma2-v4")).unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), folder.join(file.file_name())).unwrap();
+    }
+    folder.to_str().unwrap().to_owned()
+}
+
+/// Writes known answers as the error of a missed card advises.
+fn write_own_answers(model: &str, file: &Path) {
+    let rows = repo_root().join("docs/model-card.jsonl");
+    let files = ["--input", rows.to_str().unwrap(), "--output", file.to_str().unwrap()];
+    let call = assay(&[&["score", model, "--with-input"][..], &files].concat(), b"");
+    assert_eq!(call.status, Some(0), "{}", call.stderr);
+}
+
+#[test]
+fn a_server_that_misses_the_card_needs_answers_of_its_own() {
+    let parent = tempfile::tempdir().unwrap();
+    for (name, scores) in [
+        ("Skywork-Reward-Gemma-2-27B-v0.2", ["instead of 0.56", "instead of -8.50"]),
+        ("Skywork-Reward-Llama-3.1-8B-v0.2", ["instead of 13.69", "instead of -9.19"]),
+    ] {
+        let model = copy_as(parent.path(), name);
+        let refused = assay(&["up", &model, "--port", "0", "--http", "none"], b"");
+        assert_ne!(refused.status, Some(0));
+        for words in scores.into_iter().chain(["--known-answers"]) {
+            assert!(refused.stderr.contains(words), "{}", refused.stderr);
+        }
+
+        let file = parent.path().join(format!("{name}.jsonl"));
+        write_own_answers(&model, &file);
+        drop(UpServer::start(Path::new(&model), &["--known-answers", file.to_str().unwrap()]));
+    }
+
+    drop(UpServer::start(Path::new(&copy_as(parent.path(), "Skywork-Reward-V2-Llama-3.1-8B")), &[]));
+}
+
+#[test]
+fn a_loaded_generation_that_misses_the_card_needs_answers_in_its_folder() {
+    let parent = tempfile::tempdir().unwrap();
+    let model = copy_as(parent.path(), "Skywork-Reward-Gemma-2-27B-v0.2");
+    let server = UpServer::start(&golden("gemma2-v4"), &[]);
+    let load = || assay(&["models", "load", &model, "--endpoint", &server.endpoint], b"");
+
+    let refused = load();
+    assert_ne!(refused.status, Some(0));
+    for words in ["instead of 0.56", "instead of -8.50", "put that file there"] {
+        assert!(refused.stderr.contains(words), "{}", refused.stderr);
+    }
+
+    write_own_answers(&model, &Path::new(&model).join(ANSWERS));
+    let loaded = load();
+    assert_eq!(loaded.status, Some(0), "{}", loaded.stderr);
 }
 
 #[test]

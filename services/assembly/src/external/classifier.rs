@@ -84,7 +84,7 @@ pub(super) fn known_answers(
             AnswerSource::of_weights(spec, &files.folder, Some(&files.folder)).ok_or_else(|| no_answers_error(spec))?
         }
     };
-    if matches!(&source, AnswerSource::ModelCard(card) if !card.proves_engines) {
+    if !source.is_binding() {
         return Err(no_answers_error(spec));
     }
     let answers = AnswerReader::new(encoder.clone(), files.max_positions).read(&source)?;

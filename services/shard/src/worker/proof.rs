@@ -202,7 +202,7 @@ impl Proof<'_, '_> {
             for (known, scores) in reading.parts.iter().zip(scores) {
                 max_error = max_error.max(known.errors(&scores).largest());
                 metrics::record_known_answer_error(&options.replica, max_error as f32);
-                known_answers::check(known, &scores, precision)?;
+                known_answers::check(known, &scores, precision, file.may_miss_card)?;
                 results.push(KnownAnswerResult::new(known, &scores, precision));
             }
             reading.warn_of_unchecked();

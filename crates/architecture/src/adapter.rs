@@ -22,18 +22,30 @@ pub struct AdapterConfig {
     pub revision: Option<String>,
     /// True if the adapter was trained with a reward head of its own, which its weights must then have.
     pub declares_head: bool,
+    /// The modules that were trained.
+    pub targets: AdapterTargets,
     alpha: f64,
     /// Alpha of the modules whose names match a pattern. The first match counts.
     alpha_patterns: Vec<(Regex, f64)>,
     is_rank_stabilized: bool,
 }
 
-/// Fields that do not change a score: those of training and bookkeeping, and those that select the modules and ranks,
-/// which the tensors show. The last ones are written by older versions of PEFT, by ms-swift and by Unsloth.
+/// The fields that select the modules with LoRA matrices. A value of an unknown form requires none.
+#[derive(Debug, Clone)]
+pub struct AdapterTargets {
+    /// `target_modules`: a list of names, `all-linear` or a pattern.
+    modules: Value,
+    /// `layers_to_transform`: a number or a list.
+    layers: Value,
+    has_exclusions: bool,
+}
+
+/// Fields that do not change a score: those of training and bookkeeping, and those that select the ranks, which the
+/// tensors show. The last ones are written by older versions of PEFT, by ms-swift and by Unsloth.
 pub const ADAPTER_FIELDS_WITHOUT_EFFECT: &str = "
-    astra_config auto_mapping corda_config ensure_weight_tying eva_config exclude_modules fan_in_fan_out inference_mode
-    layers_pattern layers_to_transform loftq_config lora_dropout lora_ga_config megatron_config megatron_core
-    peft_version qalora_group_size r rank_pattern runtime_config target_modules velora_config
+    astra_config auto_mapping corda_config ensure_weight_tying eva_config fan_in_fan_out inference_mode
+    layers_pattern loftq_config lora_dropout lora_ga_config megatron_config megatron_core
+    peft_version qalora_group_size r rank_pattern runtime_config velora_config
     merge_weights lora_dtype lorap_emb_lr lorap_lr_ratio unsloth_fixed
 ";
 
@@ -62,6 +74,7 @@ impl AdapterConfig {
             base: fields.optional("base_model_name_or_path")?,
             revision: fields.optional("revision")?,
             declares_head: read_declares_head(&mut fields)?,
+            targets: AdapterTargets::read(&mut fields),
             alpha: fields.non_null_or("lora_alpha", DEFAULT_ALPHA)?,
             alpha_patterns: read_alpha_patterns(&mut fields)?,
             is_rank_stabilized: fields.optional("use_rslora")?.unwrap_or(false),
@@ -82,6 +95,42 @@ impl AdapterConfig {
         let alpha = pattern.map_or(self.alpha, |(_, alpha)| *alpha);
         if self.is_rank_stabilized { alpha / (rank as f64).sqrt() } else { alpha / rank as f64 }
     }
+}
+
+// === impl AdapterTargets ===
+
+impl AdapterTargets {
+    fn read(fields: &mut ConfigFields) -> Self {
+        Self {
+            modules: fields.take("target_modules").unwrap_or_default(),
+            layers: fields.take("layers_to_transform").unwrap_or_default(),
+            has_exclusions: fields.take("exclude_modules").is_some_and(|excluded| !is_empty(&excluded)),
+        }
+    }
+
+    /// Returns true if some module must have matrices. PEFT refuses targets that match no module.
+    pub fn requires_any(&self) -> bool {
+        !is_empty(&self.modules)
+    }
+
+    /// Returns true if this module of a layer, such as `model.layers.0.mlp.up_proj`, must have matrices. A pattern or an
+    /// exclusion leaves a doubt, because it applies to the names in the trainer's own wrapper of the model.
+    pub fn requires(&self, layer: usize, module: &str) -> bool {
+        let is_named = |name: &str| module == name || module.ends_with(&format!(".{name}"));
+        let is_target = match &self.modules {
+            Value::Array(names) => names.iter().filter_map(Value::as_str).any(is_named),
+            other => other == "all-linear",
+        };
+        let is_in_layers = match &self.layers {
+            Value::Array(layers) => layers.is_empty() || layers.contains(&json!(layer)),
+            other => other.is_null() || *other == layer,
+        };
+        is_target && is_in_layers && !self.has_exclusions
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(Vec::is_empty)
 }
 
 /// Refuses adapters that are not LoRA, or that have trained biases.

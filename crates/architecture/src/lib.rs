@@ -34,7 +34,7 @@ mod shard;
 mod slice;
 mod sum_tree;
 
-pub use self::adapter::{ADAPTER_FIELDS_WITHOUT_EFFECT, AdapterConfig, MERGE_ADVICE};
+pub use self::adapter::{ADAPTER_FIELDS_WITHOUT_EFFECT, AdapterConfig, AdapterTargets, MERGE_ADVICE};
 pub use self::architectures::ALL as ARCHITECTURES;
 pub use self::backbone::Backbone;
 pub use self::bidirectional::{Bidirectional, Deberta, Family, HiddenActivation};

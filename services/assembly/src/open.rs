@@ -68,7 +68,12 @@ pub(crate) fn open_checked(
         check(&model)?;
         model = OpenModel::read(spec, hub, purpose)?;
     }
-    model.warn_of_empty_adapters();
+
+    for variant in model.variants() {
+        if let Some(adapter) = &variant.adapter {
+            model::check_lora_matrices(&variant.config, adapter)?;
+        }
+    }
     Ok(model)
 }
 
@@ -127,19 +132,6 @@ impl OpenModel {
             knows_tensors: base.tensors.is_some(),
             base: base.checkpoint,
         })
-    }
-
-    /// Warns of each adapter that has only a head. That is usually an accident, but may be meant.
-    fn warn_of_empty_adapters(&self) {
-        for adapter in self.variants().filter_map(|variant| variant.adapter.as_ref()) {
-            if matches!(model::has_lora_matrices(adapter), Ok(false)) {
-                tracing::warn!(
-                    "{}: the adapter has no LoRA matrices, so its head reads the untrained base: they get lost when a \
-                     model is saved under DeepSpeed's ZeRO-3 or torch.compile; gather or unwrap it, and save it again",
-                    adapter.config.display()
-                );
-            }
-        }
     }
 
     /// Refuses a model that cannot be served whatever its weights are.

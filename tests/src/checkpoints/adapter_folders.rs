@@ -23,6 +23,10 @@ fn qwen_lora() -> ModelFolder {
     ModelFolder::adapter("qwen3-lora", &golden("qwen3"))
 }
 
+fn with_targets(adapter: ModelFolder, modules: &Value) -> ModelFolder {
+    adapter.set("adapter_config.json", &json!({ "target_modules": modules }))
+}
+
 /// Checks that an adapter has the scores of the golden one with this name.
 #[track_caller]
 fn check_golden(adapter: &ModelFolder, name: &str) {
@@ -42,7 +46,7 @@ fn llama_without_padding() -> ModelFolder {
 /// Returns an adapter without a tokenizer for such a model.
 fn llama_lora(base: &ModelFolder) -> ModelFolder {
     let module = "base_model.model.model.layers.0.mlp.down_proj";
-    let folder = ModelFolder::adapter("qwen3-lora", base.path());
+    let folder = with_targets(ModelFolder::adapter("qwen3-lora", base.path()), &json!(["layers.0.mlp.down_proj"]));
     folder.edit_tensors(ADAPTER_WEIGHTS, |tensors| {
         tensors.clear();
         tensors.insert(format!("{module}.lora_A.weight"), StoredTensor::sines(&[4, 192], 1, 0.1));
@@ -289,16 +293,40 @@ fn an_adapter_whose_head_is_lost_is_refused() {
 }
 
 #[test]
-fn an_adapter_with_a_head_and_no_matrices_causes_a_warning() {
-    for adapter in [qwen_lora(), with_value_head(qwen_lora())] {
-        let whole = adapter.score(&[]);
-        let adapter =
-            adapter.edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| !name.contains("lora_")));
-
-        let scored = score(adapter.path(), &[], question());
-        assert_ne!(scored.all_scores(), [whole]);
-        assert_eq!(scored.call.stderr.matches("no LoRA matrices").count(), 1, "{}", scored.call.stderr);
+fn an_adapter_that_lacks_matrices_is_refused() {
+    let without = |adapter: ModelFolder, part: &str| {
+        adapter.edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| !name.contains(part)))
+    };
+    for adapter in [qwen_lora(), with_value_head(qwen_lora()), with_targets(qwen_lora(), &json!(".*_proj"))] {
+        without(adapter, "lora_").check_refused(&[], &["no LoRA matrices for any of its target_modules"]);
     }
+    without(qwen_lora(), "layers.1.").check_refused(&[], &["no LoRA matrices for model.layers.1."]);
+    with_targets(qwen_lora(), &json!("all-linear")).check_refused(&[], &["no LoRA matrices for model.layers.0."]);
+
+    let partial = without(qwen_lora(), "v_proj");
+    let named = format!("partial={}", partial.path_str());
+    let call = assay(&["inspect", golden("qwen3").to_str().unwrap(), "--adapters", &named], b"");
+    assert!(call.status == Some(2) && call.stderr.contains("self_attn.v_proj"), "{}", call.stderr);
+}
+
+#[test]
+fn an_adapter_needs_only_the_matrices_that_its_configuration_names() {
+    let first_layer = || {
+        let is_kept = |name: &String| !name.contains("lora_") || name.contains("layers.0.");
+        qwen_lora().edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| is_kept(name)))
+    };
+    for fields in [
+        json!({"layers_to_transform": 0}),
+        json!({"layers_to_transform": [0]}),
+        json!({"exclude_modules": r".*layers\.[1-9].*"}),
+        json!({"target_modules": r".*layers\.0\..*_proj"}),
+        json!({"target_modules": ["model.layers.0.mlp.down_proj", "0.self_attn.q_proj", "fc1", "proj"]}),
+    ] {
+        first_layer().set("adapter_config.json", &fields).score(&[]);
+    }
+
+    let head = qwen_lora().edit_tensors(ADAPTER_WEIGHTS, |tensors| tensors.retain(|name, _| name == HEAD));
+    with_targets(head, &json!([])).score(&[]);
 }
 
 #[test]

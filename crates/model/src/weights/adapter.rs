@@ -67,12 +67,45 @@ pub fn check_unmerged(config: &Config, files: &WeightFiles) -> Result<()> {
     files.unmerged().try_for_each(|adapter| Weights::open_model(&shard, &files.base, Some(adapter)).map(drop))
 }
 
-/// Returns true if an adapter has any pair of LoRA matrices.
+/// Checks that an adapter has the LoRA matrices that its configuration requires. Files that cannot be read pass, because
+/// they may not be downloaded yet. Loading them reports any damage.
 ///
 /// # Errors
-/// If a header cannot be read.
-pub fn has_lora_matrices(adapter: &AdapterFiles) -> Result<bool> {
-    Ok(!AdapterTensors::open(adapter)?.pairs.is_empty())
+/// If matrices are missing.
+pub fn check_lora_matrices(config: &Config, adapter: &AdapterFiles) -> Result<()> {
+    let Ok(tensors) = AdapterTensors::open(adapter) else { return Ok(()) };
+    let targets = read_config(adapter)?.targets;
+    let refuse = |missing: &str| Error::File {
+        file: adapter.config.clone(),
+        problem: format!(
+            "the adapter has no LoRA matrices for {missing}: matrices get lost when a model is saved under DeepSpeed's \
+             ZeRO-3 or torch.compile, so gather or unwrap it, and save it again; if they were left out on purpose, \
+             remove their modules from target_modules"
+        ),
+    };
+    if tensors.pairs.is_empty() && targets.requires_any() {
+        return Err(refuse("any of its target_modules"));
+    }
+
+    let shard = ModelShard::new(config, 0, 1)?;
+    for layer in 0..config.layers.len() {
+        for matrix in shard.layer(layer).matrices() {
+            let module = matrix.name.trim_end_matches(".weight");
+            let name = plain(&matrix.name);
+            // PEFT saves a module of modules_to_save as a whole, even if it is a target
+            let is_saved = tensors.pairs.contains_key(name) || tensors.replacements.contains_key(name);
+            if targets.requires(layer, module) && !is_saved {
+                return Err(refuse(module));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn read_config(adapter: &AdapterFiles) -> Result<AdapterConfig> {
+    let text = std::fs::read_to_string(&adapter.config)
+        .map_err(|error| Error::File { file: adapter.config.clone(), problem: error.to_string() })?;
+    Ok(AdapterConfig::parse(&adapter.config, &text)?)
 }
 
 // === impl AdapterTensors ===
@@ -156,9 +189,7 @@ fn parse_name(name: &str) -> Option<(String, Role)> {
 impl Weights {
     /// Applies an adapter: replaces whole tensors, and records the updates of matrices.
     pub(super) fn adapt(&mut self, shard: &ModelShard, adapter: &AdapterFiles) -> Result<()> {
-        let config_text = std::fs::read_to_string(&adapter.config)
-            .map_err(|error| Error::File { file: adapter.config.clone(), problem: error.to_string() })?;
-        let config = AdapterConfig::parse(&adapter.config, &config_text)?;
+        let config = read_config(adapter)?;
         let mut tensors = AdapterTensors::open(adapter)?;
 
         let language_head = shard.language_head();

@@ -151,7 +151,7 @@ fn multimodal_class(backbone: &str) -> String {
 }
 
 /// Returns true if `class` is one of transformers' classes for the architecture.
-fn is_transformers_class(backbone: &str, class: &str) -> bool {
+pub fn is_transformers_class(backbone: &str, class: &str) -> bool {
     // FSDP prepends its own name to that of the wrapped class.
     let class = class.strip_prefix("FSDP").unwrap_or(class);
     class_prefixes(backbone)

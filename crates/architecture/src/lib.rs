@@ -42,6 +42,7 @@ pub use self::blueprint::{
     Activation, AttentionScale, Blueprint, DeltaRule, DeltaRuleSizes, EmbeddingScale, LayerNorms, Multimodal,
     NormWeight, Projections, QkvMatrices, RopePairs, Ropes, SoftCap, Windows,
 };
+pub use self::class::is_transformers_class;
 pub use self::config::Config;
 pub use self::dtype::Dtype;
 pub use self::error::{Error, Result};

@@ -21,15 +21,14 @@ struct ForwardPass {
     choices: Vec<FormulaChoice>,
 }
 
-/// The warning for a GPM that only its tensors have selected.
-const GPM_WARNING: &str = "the model is read by the formula of the published GPM checkpoints; GPM's training code has \
-                           another one, and no file says which applies: pass --reward-head gpm if this one is correct";
-
 /// Decides the head, the forward pass and the rules for tokens.
 pub(crate) fn resolve(facts: &ModelFacts<'_>, spec: &ModelSpec) -> Result<Variant> {
     let head = choose_head(facts, spec)?;
     let ForwardPass { config, choices } = forward_pass(facts, &head, spec.readout.output)?;
     let selected_head = head.selected()?;
+    if config.output == Output::Score && spec.readout.head.is_none() {
+        head.refuse_guess(config.backbone.name())?;
+    }
 
     let sources = token_sources(facts, &head, &config, read_rule(selected_head.as_ref(), spec), spec)?;
     let rules = TokenRules::read(&sources).unwrap_or_default();
@@ -38,10 +37,6 @@ pub(crate) fn resolve(facts: &ModelFacts<'_>, spec: &ModelSpec) -> Result<Varian
 
     let mut warnings = head.warnings.clone();
     warnings.extend(head.check_unread_head(&facts.base)?);
-    let is_head_named = spec.readout.head.is_some() || head.fields.contains_key("reward_head");
-    if sources.rule.compares_responses && !is_head_named {
-        warnings.push(format!("{}: {GPM_WARNING}", facts.checkpoint.config.display()));
-    }
     warnings.extend(check_padding(&facts.checkpoint, &head, config.output, &sources, &rules)?);
 
     let adapter_head = selected_head.as_ref().map(|selected| selected.head);

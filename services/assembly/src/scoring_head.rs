@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use architecture::{
     Config, Family, Head, HeadClues, HeadFormula, Output, SCORE_WEIGHT, SelectedHead, head_fields, heads,
+    is_transformers_class,
 };
 use serde_json::{Map, Value, json};
 
@@ -164,6 +165,31 @@ impl ScoringHead {
     /// If nothing has decided it.
     pub(crate) fn selected(&self) -> Result<Option<SelectedHead>> {
         self.selected.clone().map_err(|problem| Error::in_file(&self.file, problem))
+    }
+
+    /// Refuses a head whose tensors are the same in models that are read in different ways, unless config.json decides.
+    pub(crate) fn refuse_guess(&self, backbone: &str) -> Result<()> {
+        let Some(head) = self.head().filter(|_| self.field("reward_head").is_none()) else { return Ok(()) };
+
+        if head.rule.compares_responses {
+            let problem = "the weights have the head of a GPM, and no file says which of its two formulas applies: pass \
+                           --reward-head gpm for a published checkpoint; the formula of GPM's training code is not \
+                           implemented (docs/reference/models.md#gpm)";
+            return Err(Error::in_file(&self.file, problem));
+        }
+        if *head == heads::INTERNLM2
+            && self.field("reward_token_id").is_none()
+            && let Some(class) = self.class().filter(|class| !is_transformers_class(backbone, class))
+        {
+            let problem = format!(
+                "the class {class} is not known, so the files do not say at which token v_head.weight is read: if its \
+                 code appends a token, as Athene-RM's does, set reward_token_id in config.json to the id of that token; \
+                 to read the last token before the padding, pass --reward-head internlm2 \
+                 (docs/reference/models.md#published-models)"
+            );
+            return Err(Error::in_file(&self.file, problem));
+        }
+        Ok(())
     }
 
     /// Returns a warning if the base's head takes the place of one that is not read.

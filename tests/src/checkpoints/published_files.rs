@@ -4,10 +4,10 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use tests::golden;
+use tests::{EOS_PAD, golden};
 
-use crate::support::assay::{jsonl, score};
-use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS, check_score, conversation, read_tensors};
+use crate::support::assay::{assay, jsonl, score};
+use crate::support::folder::{ModelFolder, StoredTensor, WEIGHTS, check_score, conversation, question, read_tensors};
 
 #[test]
 fn gemma3_with_a_vision_tower_is_served_for_text() {
@@ -54,6 +54,32 @@ fn qwen3_5_keeps_combining_marks_in_its_words() {
         check_score(score(folder.path(), &[], conversation("Say it.", "q\u{331} q\u{331}")).all_scores()[0], 6.190_372);
         assert_eq!(folder.has_plain_fingerprint(), has_plain_fingerprint, "{class}");
     }
+}
+
+#[test]
+fn athene_needs_its_class_token_in_the_config() {
+    const CLASS_TOKEN: u32 = 7;
+    let with_class = |class: &str| {
+        let folder = ModelFolder::copy_golden(EOS_PAD).set("config.json", &json!({"architectures": [class]}));
+        folder.rename_tensors(WEIGHTS, |name| name.replace("score.", "v_head."))
+    };
+    let athene = || with_class("CustomAutoModelForSequenceClassification");
+    athene().check_refused(&[], &["CustomAutoModelForSequenceClassification", "reward_token_id", "--reward-head"]);
+
+    // its authors tokenize the rendered text, which adds a second BOS, and read the token that they append
+    let classifier = ModelFolder::copy_golden(EOS_PAD);
+    let inspected = assay(&["inspect", classifier.path_str(), "--input", "-", "--json"], question().as_bytes());
+    let rendered: Value = serde_json::from_str(&inspected.stdout).unwrap();
+    let rendered: Vec<u32> = serde_json::from_value(rendered["input_ids"].clone()).unwrap();
+    let ids = [&rendered[..1], &rendered, &[CLASS_TOKEN]].concat();
+    let expected = score(classifier.path(), &[], jsonl([json!({"input_ids": ids})])).all_scores();
+    let with_token = athene().set("config.json", &json!({"reward_token_id": CLASS_TOKEN}));
+    assert_eq!([with_token.score(&["--bos", "two"])], expected[..]);
+
+    let plain = classifier.score(&[]);
+    assert_eq!(athene().score(&["--reward-head", "internlm2"]), plain);
+    assert_eq!(athene().set("config.json", &json!({"reward_head": "internlm2"})).score(&[]), plain);
+    assert_eq!(with_class("LlamaForSequenceClassification").score(&[]), plain);
 }
 
 /// Returns a field of a protocol buffer with fewer than 128 bytes.

@@ -8,7 +8,7 @@ use model::{Compute, Device, Dtype};
 use serde_json::{Value, json};
 use tests::add_up;
 
-use crate::support::adapters::open;
+use crate::support::adapters::open_with_head;
 use crate::support::assay::{ScoreOutput, jsonl, score, token_ids};
 use crate::support::folder::{WEIGHTS, check_score, read_tensors, write_tensors};
 use crate::support::golden::{TOLERANCE, check_scores};
@@ -41,7 +41,7 @@ fn change_config(folder: &Path, fields: &Value) {
 #[test]
 fn replicas_return_the_vector_and_the_weights_of_the_prompt() {
     let folder = with_head("gpm", false);
-    let model = open(folder.path());
+    let model = open_with_head(folder.path(), "gpm");
     let rows = rows("gpm");
     let sequences: Vec<_> = rows.iter().map(|row| token_ids(row).into()).collect();
 
@@ -74,16 +74,18 @@ fn a_score_is_the_mean_preference_over_the_other_responses() {
     let reversed: Vec<_> = rows[2..].iter().rev().cloned().collect();
     let input = jsonl([group(&rows[..2]), group(&rows[2..]), group(&reversed)]);
 
-    let scored = score(folder.path(), &[], &input);
+    let scored = score(folder.path(), &CONFIRMED, &input);
     let scores = scored.all_scores();
     check_scores("gpm", &scores[..6], &rows);
     assert_eq!(scores[0], -scores[1]);
     assert!(scores[2..6].iter().eq(scores[6..].iter().rev()), "{scores:?}");
     assert_eq!(scored.lines[0]["score_name"], "preference");
-    assert!(scored.call.stderr.contains("pass --reward-head gpm"), "{}", scored.call.stderr);
+    assert_eq!(scored.call.stderr, "");
 
-    let confirmed = score(folder.path(), &CONFIRMED, &input);
-    assert_eq!((confirmed.all_scores(), confirmed.call.stderr.as_str()), (scores, ""));
+    let refused = score(folder.path(), &[], &input).call;
+    assert!(refused.status == Some(2) && refused.stderr.contains("pass --reward-head gpm"), "{}", refused.stderr);
+    change_config(folder.path(), &json!({ "reward_head": "gpm" }));
+    assert_eq!(score(folder.path(), &[], &input).all_scores(), scores);
 }
 
 #[test]
@@ -124,12 +126,13 @@ fn a_response_alone_has_no_score() {
     for (flags, advice) in
         [(&["--normalize"][..], "leave out normalize"), (&["--step-token", "<|eot_id|>"], "step_token")]
     {
-        let refused = score(folder.path(), flags, &pair);
+        let refused = score(folder.path(), &[&CONFIRMED, flags].concat(), &pair);
         assert!(errors(&refused, 0).iter().all(|error| error.contains(advice)), "{:?}", refused.lines);
     }
 
     let answers = json!({ "messages": rows[0]["messages"], "score": 0.0 });
     fs::write(folder.path().join("known_answers.jsonl"), jsonl([answers])).unwrap();
+    change_config(folder.path(), &json!({ "reward_head": "gpm" }));
     let stderr = score(folder.path(), &[], &pair).call.stderr;
     assert!(stderr.contains("only compares responses"), "{stderr}");
 }
@@ -141,7 +144,8 @@ fn responses_fail_together() {
     let mut too_long = group(&rows[..2]);
     too_long["responses"][1] = json!("wall ".repeat(500));
 
-    let scored = score(folder.path(), &["--max-length", "200"], jsonl([too_long, group(&rows[..2])]));
+    let scored =
+        score(folder.path(), &["--reward-head", "gpm", "--max-length", "200"], jsonl([too_long, group(&rows[..2])]));
     assert_eq!(scored.scores()[..2], [None, None]);
     assert!(errors(&scored, 0)[0].contains("compared with responses[1]"), "{:?}", scored.lines);
     check_scores("gpm", &scored.scores().into_iter().flatten().collect::<Vec<_>>(), &rows[..2]);

@@ -25,6 +25,13 @@ pub(crate) fn open(folder: &Path) -> assembly::OpenModel {
     assembly::open(&spec, &checkpoint::HubOptions::default(), assembly::Purpose::Compute).unwrap()
 }
 
+/// Opens a model as with `--reward-head`.
+pub(crate) fn open_with_head(folder: &Path, head: &str) -> assembly::OpenModel {
+    let mut spec = assembly::ModelSpec { source: folder.display().to_string(), ..assembly::ModelSpec::default() };
+    spec.readout.head = Some(head.to_owned());
+    assembly::open(&spec, &checkpoint::HubOptions::default(), assembly::Purpose::Compute).unwrap()
+}
+
 /// Copies an adapter to `folder` with another strength, and returns that folder.
 pub(crate) fn with_alpha(name: &str, alpha: f64, folder: &Path) -> PathBuf {
     fs::create_dir_all(folder).unwrap();

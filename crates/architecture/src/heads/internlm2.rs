@@ -4,7 +4,8 @@
 use crate::head::{Head, HeadFormula, Sign};
 use crate::read_rule::{Ending, ReadRule};
 
-pub(super) const HEAD: Head = Head {
+/// The head of InternLM2's reward models.
+pub const HEAD: Head = Head {
     id: "internlm2",
     name: "InternLM2",
     source: "InternLM2's reward model",

@@ -19,6 +19,7 @@ mod ultrarm;
 mod urm;
 mod value_head;
 
+pub use self::internlm2::HEAD as INTERNLM2;
 pub use self::linear::HEAD as LINEAR;
 pub use self::trl::HEAD as TRL;
 use crate::error::Result;

@@ -30,7 +30,7 @@ pub const ADDED_TOKENS: &str = "added_tokens.json";
 pub const GENERATION_CONFIG: &str = "generation_config.json";
 /// The arguments that transformers' trainer has saved.
 pub const TRAINING_ARGS: &str = "training_args.bin";
-/// The arguments that ms-swift has saved. They only cause a warning, so a cached copy is complete without them.
+/// The arguments that ms-swift has saved. They change no score, so a cached copy is complete without them.
 pub const SWIFT_ARGS: &str = "args.json";
 /// The settings for images and videos. Assay does not read them, but vLLM needs them beside a model that could.
 pub(crate) const PROCESSOR_FILES: [&str; 3] =

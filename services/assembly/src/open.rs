@@ -115,6 +115,14 @@ impl OpenModel {
         }
         unmerged.sort_by(|left, right| left.name().cmp(&right.name()));
 
+        if readout.output == Output::Score && spec.chat_template.is_none() {
+            for variant in std::iter::once(&main).chain(&unmerged) {
+                if let Some(arguments) = variant.swift_arguments() {
+                    arguments.check_template(&variant.build_encoder()?)?;
+                }
+            }
+        }
+
         let Variant { config, checkpoint, .. } = &main;
         if readout.score_label.is_some() && config.output == Output::Score && config.labels.is_empty() {
             return Err(Error::in_file(&checkpoint.config, "score_label is set, but the reward head has one label"));

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::scoring_head::{FormulaChoice, ScoringHead};
-use crate::{swift, text};
+use crate::swift::SwiftArguments;
+use crate::text;
 
 /// A base, alone or with one adapter.
 pub struct Variant {
@@ -65,14 +66,17 @@ impl Variant {
         if needs_template && encoder.template_source().is_none() && !encoder.reads_pairs() {
             tracing::warn!("the model has no chat template: only text and input_ids can be scored");
         }
-        let own_config = self.checkpoint.adapter.as_ref().map_or(&self.checkpoint.config, |adapter| &adapter.config);
-        if self.may_have_foreign_head()
-            && let Some(folder) = own_config.parent()
-        {
-            swift::warn_of_template(folder, &encoder);
+        if let Some(arguments) = self.swift_arguments() {
+            arguments.warn_of_template(&encoder);
         }
         self.warn_about_uncertain_rule(&encoder);
         Ok(encoder)
+    }
+
+    /// Returns the arguments of ms-swift, if that may have trained the head.
+    pub(crate) fn swift_arguments(&self) -> Option<SwiftArguments> {
+        let own_config = self.checkpoint.adapter.as_ref().map_or(&self.checkpoint.config, |adapter| &adapter.config);
+        if self.may_have_foreign_head() { SwiftArguments::read(own_config.parent()?) } else { None }
     }
 
     /// Returns true unless this is a language model, or Assay has trained the head, with the tokens that it also scores.

@@ -22,6 +22,7 @@ use crate::error::{Error, Result};
 use crate::judges::{Judges, QuotedModel};
 use crate::served::{ServedSpec, check_rewards};
 use crate::spec::ModelSpec;
+use crate::swift::SwiftArguments;
 
 /// A text that the engine must tokenize alike.
 const SAMPLE_TEXT: &str = "The judge compares 2048 responses (größer, 更好).\nResult: A";
@@ -70,7 +71,12 @@ pub fn serve_through_engine(
     let task = if is_judge {
         EngineTask::Judge
     } else {
-        crate::swift::warn_of_template(&files.folder, &encoder);
+        if let Some(arguments) = SwiftArguments::read(&files.folder) {
+            if spec.chat_template.is_none() {
+                arguments.check_template(&encoder)?;
+            }
+            arguments.warn_of_template(&encoder);
+        }
         EngineTask::Classify(classifier::known_answers(&files, spec, known_answers.as_deref(), &encoder)?)
     };
     let max_length = needed_length(&served, files.max_positions, is_judge);

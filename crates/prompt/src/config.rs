@@ -38,6 +38,8 @@ const MODEL_CONFIG_FILE: &str = "config.json";
 pub struct Sources {
     /// tokenizer.json.
     pub tokenizer: Vec<u8>,
+    /// True if that was converted from tokenizer.model. No class of transformers then replaces its pipeline.
+    pub is_sentencepiece: bool,
     /// tokenizer_config.json, if it exists.
     pub tokenizer_config: Option<Vec<u8>>,
     /// chat_template.jinja, if it exists. It takes precedence over the template in tokenizer_config.json.

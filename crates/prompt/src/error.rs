@@ -41,10 +41,7 @@ pub enum Error {
     )]
     TokenizerClass(String),
     /// A SentencePiece model needs something that is not implemented.
-    #[error(
-        "tokenizer.model: {0} is not implemented: load and save the tokenizer with transformers, which writes a \
-         tokenizer.json"
-    )]
+    #[error("tokenizer.model: {0} is not implemented: add a tokenizer.json that gives the same ids")]
     SentencePiece(String),
     /// The tokenizer drops merges at random, which would make its scores random too.
     #[error("tokenizer.json: a dropout of {0} makes tokenization random")]

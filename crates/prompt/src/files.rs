@@ -30,6 +30,7 @@ impl<'a> ModelFiles<'a> {
         let tokenizer_file = TokenizerFile::read(&sources.tokenizer)?;
         let class = TokenizerClass::select(&config.class_names, tokenizer_file.is_byte_level)?;
         config.special_tokens.add_defaults(class.default_special_tokens());
+        let class = if sources.is_sentencepiece { TokenizerClass::File } else { class };
         let post_processor = tokenizer_file.post_processor_tokens()?;
 
         let template = ChatTemplate::new(&config, sources.date)?;

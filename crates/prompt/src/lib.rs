@@ -85,7 +85,7 @@ pub use padding::Padding;
 pub use pair::type_separator;
 pub use pooling::Pooling;
 pub use properties::encoding_properties;
-pub use sentencepiece::tokenizer_from_sentencepiece;
+pub use sentencepiece::convert_sentencepiece;
 pub use steps::Steps;
 pub use strict::remove_markers;
 pub use token_rules::{Baseline, LastToken, TokenRules};

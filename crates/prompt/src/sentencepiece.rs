@@ -1,12 +1,12 @@
 //! Converts a SentencePiece model (tokenizer.model) to the tokenizer.json that gives the same ids. Only the kind of
-//! InternLM2 is implemented: BPE with bytes as a fallback, and no normalization except that a space becomes `▁`.
+//! InternLM2, Llama and Mistral is implemented: BPE with bytes as a fallback, and no normalization except that of spaces.
 //!
 //! SentencePiece repeatedly joins the two neighbors that form the piece with the highest score. So every way to split a
 //! piece in two pieces is a merge, and merges rank by that score. A user-defined piece is matched first and never
 //! joined.
 //!
-//! Sources: sentencepiece_model.proto and bpe_model.cc of SentencePiece, and tokenization_internlm2_fast.py of
-//! InternLM2.
+//! Sources: sentencepiece_model.proto and bpe_model.cc of SentencePiece, tokenization_internlm2_fast.py of InternLM2,
+//! and tokenization_llama.py of transformers 4, which calls SentencePiece. Transformers 5 gives other ids for this file.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use tokenizers::AddedToken;
 
 use crate::Error;
-use crate::config::{Config, Sources, is_internlm2};
+use crate::config::{ClassNames, Config, Sources, is_internlm2};
 
 /// The fields of tokenizer.model that affect ids.
 #[derive(Clone, Message)]
@@ -110,19 +110,21 @@ const BYTE: i32 = 6;
 /// most 512 characters.
 const MAX_PIECE_BYTES: usize = 2048;
 
-/// Returns the contents of the tokenizer.json that is equivalent to a tokenizer.model with its tokenizer_config.json.
+/// Replaces the tokenizer.model in `sources.tokenizer` by the equivalent tokenizer.json.
 ///
 /// # Errors
 /// If a file is invalid, or if the model or its `tokenizer_class` is not implemented.
-pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]>) -> Result<Vec<u8>, Error> {
-    let config =
-        Config::new(&Sources { tokenizer_config: tokenizer_config.map(<[u8]>::to_vec), ..Sources::default() })?;
-    match config.class_names.tokenizer_class.as_deref() {
-        Some(class) if is_internlm2(class) => {}
-        Some(class) => return Err(Error::SentencePiece(format!("tokenizer_class {class}"))),
-        None => return Err(Error::SentencePiece("a model without a tokenizer_class".to_owned())),
-    }
+pub fn convert_sentencepiece(sources: Sources) -> Result<Sources, Error> {
+    let config = Config::new(&Sources {
+        tokenizer_config: sources.tokenizer_config.clone(),
+        model_config: sources.model_config.clone(),
+        ..Sources::default()
+    })?;
+    Ok(Sources { tokenizer: convert(&sources.tokenizer, &config)?, is_sentencepiece: true, ..sources })
+}
 
+fn convert(model: &[u8], config: &Config) -> Result<Vec<u8>, Error> {
+    let is_llama = is_llama_class(&config.class_names)?;
     let mut model =
         ModelProto::decode(model).map_err(|error| invalid_model(format!("not a SentencePiece model: {error}")))?;
     model.check_settings()?;
@@ -135,20 +137,21 @@ pub fn tokenizer_from_sentencepiece(model: &[u8], tokenizer_config: Option<&[u8]
     model.check_pieces(&ids)?;
 
     let has_dummy_prefix = model.normalizer.add_dummy_prefix();
-    let pre_tokenizer = if has_dummy_prefix { model.split_at_user_pieces() } else { Value::Null };
+    let user_pieces = if has_dummy_prefix { model.split_at_user_pieces() } else { Value::Null };
+    // no merge leads to a user-defined piece
+    let ignore_merges = !user_pieces.is_null();
+    let (normalizer, pre_tokenizer) = if is_llama {
+        llama_pipeline(&model.normalizer, config, user_pieces)?
+    } else {
+        (internlm2_normalizer(&model.normalizer)?, user_pieces)
+    };
     let tokenizer = TokenizerJson {
         version: "1.0",
         added_tokens: model.added_tokens(added_tokens),
-        normalizer: normalizer(has_dummy_prefix),
-        post_processor: post_processor(&config, &ids)?,
+        normalizer,
+        post_processor: post_processor(config, &ids)?,
         decoder: decoder(has_dummy_prefix),
-        model: Bpe {
-            byte_fallback: true,
-            // no merge leads to a user-defined piece
-            ignore_merges: !pre_tokenizer.is_null(),
-            vocab: &model.pieces,
-            merges: model.merges(&ids),
-        },
+        model: Bpe { byte_fallback: true, ignore_merges, vocab: &model.pieces, merges: model.merges(&ids) },
         pre_tokenizer,
     };
     serde_json::to_vec(&tokenizer).map_err(|error| invalid_model(error.to_string()))
@@ -168,7 +171,6 @@ impl ModelProto {
             (!trainer.byte_fallback, "BPE without byte_fallback"),
             (trainer.treat_whitespace_as_suffix, "treat_whitespace_as_suffix"),
             (!normalizer.precompiled_charsmap.is_empty(), "a normalizer other than identity"),
-            (normalizer.remove_extra_whitespaces(), "remove_extra_whitespaces"),
             (!normalizer.escape_whitespaces(), "a normalizer without escape_whitespaces"),
         ];
         match unimplemented.into_iter().find(|(is_used, _)| *is_used) {
@@ -279,14 +281,56 @@ impl ModelProto {
     }
 }
 
-/// Returns the normalizer. The dummy prefix precedes the text and follows each special token.
-fn normalizer(has_dummy_prefix: bool) -> Value {
-    let replace = json!({"type": "Replace", "pattern": {"String": " "}, "content": "▁"});
-    if has_dummy_prefix {
-        json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, replace]})
-    } else {
-        replace
+/// Returns true for Llama's class, and false for InternLM2's. Refuses all others.
+fn is_llama_class(names: &ClassNames) -> Result<bool, Error> {
+    match names.tokenizer_class.as_deref().or(names.config_class.as_deref()) {
+        Some("LlamaTokenizer" | "LlamaTokenizerFast") => Ok(true),
+        Some(class) if is_internlm2(class) => Ok(false),
+        Some(class) => Err(Error::SentencePiece(format!("tokenizer_class {class}"))),
+        None if matches!(names.model_type.as_deref(), Some("llama" | "mistral")) => Ok(true),
+        None => Err(Error::SentencePiece("a model without a tokenizer_class".to_owned())),
     }
+}
+
+/// Returns the normalizer of InternLM2's class. The dummy prefix precedes the text and follows each special token.
+fn internlm2_normalizer(spec: &NormalizerSpec) -> Result<Value, Error> {
+    if spec.remove_extra_whitespaces() {
+        return Err(Error::SentencePiece("remove_extra_whitespaces".to_owned()));
+    }
+    if !spec.add_dummy_prefix() {
+        return Ok(escape_spaces());
+    }
+    Ok(json!({"type": "Sequence", "normalizers": [{"type": "Prepend", "prepend": "▁"}, escape_spaces()]}))
+}
+
+/// Returns the normalizer and the pre-tokenizer of Llama's class. The dummy prefix precedes the text. It also follows
+/// each added token, unless `legacy` is false.
+fn llama_pipeline(spec: &NormalizerSpec, config: &Config, user_pieces: Value) -> Result<(Value, Value), Error> {
+    let is_legacy = config.class_settings.legacy != Some(false);
+    let normalizer = match (spec.remove_extra_whitespaces(), is_legacy) {
+        (false, _) => escape_spaces(),
+        (true, true) => {
+            let replace =
+                |pattern, content| json!({"type": "Replace", "pattern": {"Regex": pattern}, "content": content});
+            json!({"type": "Sequence", "normalizers": [replace(r"\A +", ""), replace(" +", "▁"), replace(r"▁+\z", "")]})
+        }
+        (true, false) => return Err(Error::SentencePiece("remove_extra_whitespaces without legacy".to_owned())),
+    };
+    if !spec.add_dummy_prefix() || config.class_settings.add_prefix_space == Some(false) {
+        return Ok((normalizer, user_pieces));
+    }
+
+    // A metaspace skips a text that begins with its replacement, and SentencePiece does not. So the first step prepends
+    // a space, of which the normalizer has left none, and the second step escapes it.
+    let metaspace = |replacement, scheme| json!({"type": "Metaspace", "replacement": replacement, "prepend_scheme": scheme, "split": false});
+    let mut steps =
+        vec![metaspace(" ", if is_legacy { "always" } else { "first" }), metaspace("▁", "never"), user_pieces];
+    steps.retain(|step| !step.is_null());
+    Ok((normalizer, json!({"type": "Sequence", "pretokenizers": steps})))
+}
+
+fn escape_spaces() -> Value {
+    json!({"type": "Replace", "pattern": {"String": " "}, "content": "▁"})
 }
 
 /// Returns the decoder, for judges and for other programs that read the file from a trained checkpoint.
@@ -299,7 +343,7 @@ fn decoder(has_dummy_prefix: bool) -> Value {
     ]})
 }
 
-/// Returns the post-processor for `add_bos_token` and `add_eos_token`, with the defaults of InternLM2's class.
+/// Returns the post-processor for `add_bos_token` and `add_eos_token`, with the defaults of both classes.
 fn post_processor(config: &Config, ids: &PieceIds<'_>) -> Result<Value, Error> {
     let bos = config.add_bos_token.unwrap_or(true).then(|| config.special_tokens.get("bos_token").unwrap_or("<s>"));
     let eos = config.add_eos_token.then(|| config.special_tokens.get("eos_token").unwrap_or("</s>"));

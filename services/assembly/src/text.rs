@@ -25,8 +25,7 @@ pub fn text_files(checkpoint: &Checkpoint) -> Result<Sources> {
 pub(crate) fn with_tokenizer(mut sources: Sources, checkpoint: &Checkpoint) -> Result<Sources> {
     sources.tokenizer = read(&checkpoint.tokenizer)?;
     if checkpoint.has_sentencepiece() {
-        let converted = prompt::tokenizer_from_sentencepiece(&sources.tokenizer, sources.tokenizer_config.as_deref());
-        sources.tokenizer = converted.map_err(|error| tokenizer_error(checkpoint, &error))?;
+        sources = prompt::convert_sentencepiece(sources).map_err(|error| tokenizer_error(checkpoint, &error))?;
     } else if checkpoint.has_only_vocabulary() {
         let merges = checkpoint.merges.as_deref().map(read).transpose()?;
         let converted = prompt::tokenizer_from_vocabulary(&sources, merges.as_deref());

@@ -106,6 +106,21 @@ fn sentencepiece_model() -> Vec<u8> {
 }
 
 #[test]
+fn a_llama_reads_its_sentencepiece_model_unless_it_has_a_tokenizer_json() {
+    let ids = |folder: &ModelFolder| {
+        let row = jsonl([json!({"text": "the hen"})]);
+        let call = assay(&["inspect", folder.path_str(), "--input", "-", "--json"], row.as_bytes());
+        serde_json::from_str::<Value>(&call.stdout).expect(&call.stderr)["input_ids"].take()
+    };
+    let both = ModelFolder::copy_golden("mistral").write("tokenizer.model", sentencepiece_model());
+    assert_eq!(ids(&both), ids(&ModelFolder::copy_golden("mistral")));
+
+    let published =
+        both.remove("tokenizer.json").write("tokenizer_config.json", r#"{"tokenizer_class": "LlamaTokenizer"}"#);
+    assert_eq!(ids(&published), json!([1, 260, 262, 268]));
+}
+
+#[test]
 fn internlm2_starts_with_its_sentencepiece_model() {
     let head = golden("heads/internlm2-reward");
     let reward_model = || {

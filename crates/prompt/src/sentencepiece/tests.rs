@@ -42,10 +42,19 @@ fn config() -> Value {
     })
 }
 
+fn sources(model: &[u8], config: &Value) -> Sources {
+    Sources { tokenizer: model.to_vec(), tokenizer_config: Some(config.to_string().into_bytes()), ..Sources::default() }
+}
+
 fn encoder(model: &[u8], config: &Value) -> Result<Encoder, Error> {
-    let tokenizer_config = Some(config.to_string().into_bytes());
-    let tokenizer = tokenizer_from_sentencepiece(model, tokenizer_config.as_deref())?;
-    Encoder::new(&Sources { tokenizer, tokenizer_config, ..Sources::default() })
+    Encoder::new(&convert_sentencepiece(sources(model, config))?)
+}
+
+/// Returns the same model with a dummy prefix, as Llama's has.
+fn llama_model() -> ModelProto {
+    let mut model = model();
+    model.normalizer.add_dummy_prefix = None;
+    model
 }
 
 fn ids(encoder: &Encoder, text: &str) -> Vec<u32> {
@@ -92,6 +101,48 @@ fn the_dummy_prefix_follows_special_tokens_but_not_user_defined_pieces() {
 }
 
 #[test]
+fn legacy_decides_whether_llamas_prefix_follows_a_special_token() {
+    // the configurations of older Llamas match special tokens in the normalized text
+    let added = json!({"2": {"content": "</s>", "special": true, "normalized": true}});
+    for (legacy, text, expected) in [
+        (Value::Null, "he</s>he", "<s> ▁he </s> ▁he"),
+        (json!(true), "<s>he</s> t", "<s> ▁he </s> ▁▁ t"),
+        (json!(false), "he</s>he</s> he", "<s> ▁he </s> he </s> ▁he"),
+        (json!(false), "<s>he", "<s> he"),
+        (json!(true), " t——he", "<s> ▁▁ t —— he"),
+        (json!(false), " t——he", "<s> ▁▁ t —— he"),
+    ] {
+        let config = json!({"tokenizer_class": "LlamaTokenizer", "legacy": legacy, "added_tokens_decoder": added});
+        assert_eq!(pieces(&encoder(&llama_model().encode_to_vec(), &config).unwrap(), text), expected, "{legacy}");
+    }
+}
+
+#[test]
+fn llama_and_mistral_need_no_tokenizer_config() {
+    for model_type in ["llama", "mistral"] {
+        let model_config = json!({"model_type": model_type, "transformers_version": "4.34.0"});
+        let sources = Sources {
+            tokenizer: llama_model().encode_to_vec(),
+            model_config: Some(model_config.to_string().into_bytes()),
+            ..Sources::default()
+        };
+        let encoder = Encoder::new(&convert_sentencepiece(sources).unwrap()).unwrap();
+
+        assert_eq!(pieces(&encoder, "then hen"), "<s> ▁ the n ▁he n");
+        assert_eq!(encoder.pipeline_warning(), None);
+    }
+}
+
+#[test]
+fn open_llama_removes_extra_spaces() {
+    let mut model = llama_model();
+    model.normalizer.remove_extra_whitespaces = None;
+    let encoder = encoder(&model.encode_to_vec(), &json!({"tokenizer_class": "LlamaTokenizer"})).unwrap();
+
+    assert_eq!(pieces(&encoder, "  he   he \n  he  "), "<s> ▁he ▁he ▁ <0x0A> ▁he");
+}
+
+#[test]
 fn flags_select_the_tokens_around_a_text() {
     let mut config = config();
     config["add_bos_token"] = json!(false);
@@ -102,8 +153,7 @@ fn flags_select_the_tokens_around_a_text() {
 
 #[test]
 fn long_texts_are_sliced() {
-    let tokenizer = tokenizer_from_sentencepiece(&model().encode_to_vec(), Some(config().to_string().as_bytes()));
-    let tokenizer = tokenizer.unwrap();
+    let tokenizer = convert_sentencepiece(sources(&model().encode_to_vec(), &config())).unwrap().tokenizer;
     let file = TokenizerFile::read(&tokenizer).unwrap();
     let tokenizer = Tokenizer::new(file, TokenizerClass::File, &Config::new(&Sources::default()).unwrap()).unwrap();
 
@@ -143,10 +193,10 @@ fn other_models_are_refused() {
 #[test]
 fn other_classes_and_files_are_refused() {
     let model = model().encode_to_vec();
-    let llama = encoder(&model, &json!({"tokenizer_class": "LlamaTokenizer"}));
+    let gemma = encoder(&model, &json!({"tokenizer_class": "GemmaTokenizer"}));
 
-    assert_eq!(llama.err(), Some(Error::SentencePiece("tokenizer_class LlamaTokenizer".to_owned())));
-    assert!(matches!(tokenizer_from_sentencepiece(&model, None), Err(Error::SentencePiece(_))));
+    assert_eq!(gemma.err(), Some(Error::SentencePiece("tokenizer_class GemmaTokenizer".to_owned())));
+    assert!(matches!(encoder(&model, &json!({})), Err(Error::SentencePiece(_))));
     assert!(matches!(encoder(b"IQ== 0\nIg== 1\n", &config()), Err(Error::File { file: MODEL_FILE, .. })));
 }
 

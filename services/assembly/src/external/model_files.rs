@@ -53,17 +53,15 @@ impl ModelFiles {
     /// Reads everything from which an encoder with this rule is made.
     pub(super) fn sources(&self, spec: &ModelSpec, rule: ReadRule) -> Result<Sources> {
         let folder = &self.folder;
-        let mut files = tokenizer_files_in(folder)?;
+        let mut files = Sources { model_config: Some(read(&self.config_path())?), ..tokenizer_files_in(folder)? };
         if files.tokenizer.is_empty() {
-            let model =
+            files.tokenizer =
                 read(&folder.join(SENTENCEPIECE)).map_err(|_| Error::in_file(folder, "it has no tokenizer.json"))?;
-            let converted = prompt::tokenizer_from_sentencepiece(&model, files.tokenizer_config.as_deref());
-            files.tokenizer = converted.map_err(|error| Error::in_file(folder, error))?;
+            files = prompt::convert_sentencepiece(files).map_err(|error| Error::in_file(folder, error))?;
         }
 
         Ok(Sources {
             chat_template: spec.chat_template.as_deref().map(read).transpose()?.or(files.chat_template),
-            model_config: Some(read(&self.config_path())?),
             rule: ReadRule { start: spec.readout.bos.unwrap_or(rule.start), ..rule },
             vocab_size: Some(self.vocab),
             max_positions: self.max_positions,

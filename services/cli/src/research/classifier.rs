@@ -58,6 +58,11 @@ impl Classifier {
                 "transformers has no class for {BACKBONE_WITH_OWN_CODE}, and the new model lacks the Python files of its \
                  backbone: serve it with Assay"
             );
+        } else if plain.backbone.main.checkpoint.has_sentencepiece() {
+            tracing::warn!(
+                "the backbone has only tokenizer.model, from which transformers 5 gets other ids for indented text: \
+                 serve the new model with Assay, or load its tokenizer with transformers 4"
+            );
         }
         let Some((served, own)) = spec.open_as_served(Purpose::Compute) else { return Ok(plain) };
         if served.rules() == plain.backbone.rules() {

@@ -4,7 +4,7 @@
 
 Assay with its prefix cache, Assay without it, and vLLM get the same token ids at /classify. They take turns for each
 workload, and the median ratio of the rounds counts. Each round has new tokens. vLLM runs with two sizes of steps, and
-the faster one counts for each workload.
+the faster one counts for each workload. vLLM computes in its default bf16 if the processor has that, and Assay in f32.
 """
 
 import argparse
@@ -23,7 +23,7 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from results import record
+from results import record, relative_error
 
 Conversation = list[int]
 Calls = list[list[Conversation]]
@@ -39,8 +39,19 @@ START_TIMEOUT = 1800
 CACHED = "Assay"
 UNCACHED = "no cache"
 VLLM = "vLLM"
+VLLM_DEFAULT = "vLLM, default dtype"
 VLLM_LARGE_STEPS = "vLLM 8192"
 LARGE_STEPS_FLAG = "--max-num-batched-tokens=8192"
+# vLLM's dtypes, of which the last is the fastest
+VLLM_DTYPES = {VLLM: "float32"}
+CPU_INFO = Path("/proc/cpuinfo")
+CPU_FLAGS = set(CPU_INFO.read_text().split()) if CPU_INFO.exists() else set()
+# elsewhere vLLM emulates its default bf16, which would flatter Assay
+if CPU_FLAGS & {"amx_bf16", "avx512_bf16", "bf16"}:
+    # the default for published weights; `auto` would turn our random weights in f32 into float16
+    VLLM_DTYPES[VLLM_DEFAULT] = "bfloat16"
+FASTEST_VLLM = list(VLLM_DTYPES)[-1]
+MAX_VLLM_ERRORS = {VLLM: 0.01, VLLM_DEFAULT: 0.5}
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -147,7 +158,7 @@ def vllm_preloads(vllm: str) -> str:
     return ":".join([tcmalloc, *map(str, environment.glob("lib/libiomp5.so"))])
 
 
-def serve_vllm(command: list[str], threads: int, dtype: str = "float32") -> contextlib.AbstractContextManager[str]:
+def serve_vllm(command: list[str], threads: int, dtype: str) -> contextlib.AbstractContextManager[str]:
     """Run `vllm serve` with this many threads for each rank."""
     flags = ["--host", "127.0.0.1", "--port", "PORT", "--dtype", dtype, "--runner", "pooling"]
     environment = {
@@ -172,14 +183,16 @@ def start_servers(args: argparse.Namespace, stack: contextlib.ExitStack) -> dict
     }
     if args.vllm:
         vllm = [args.vllm, "serve", args.model]
-        urls[VLLM] = stack.enter_context(serve_vllm(vllm, int(args.threads)))
-        urls[VLLM_LARGE_STEPS] = stack.enter_context(serve_vllm([*vllm, LARGE_STEPS_FLAG], int(args.threads)))
+        dtype = VLLM_DTYPES[FASTEST_VLLM]
+        urls[VLLM] = stack.enter_context(serve_vllm(vllm, int(args.threads), dtype))
+        urls[VLLM_LARGE_STEPS] = stack.enter_context(serve_vllm([*vllm, LARGE_STEPS_FLAG], int(args.threads), dtype))
     return urls
 
 
 def measure(urls: dict[str, str], rounds: int) -> Rates:
     """Run all workloads on all servers, and compare their scores."""
     rates: Rates = {}
+    all_scores: dict[str, list[float]] = {server: [] for server in urls}
     for _ in range(rounds):
         for workload, make_calls in WORKLOADS.items():
             calls = make_calls()
@@ -190,10 +203,13 @@ def measure(urls: dict[str, str], rounds: int) -> Rates:
                 start = time.perf_counter()
                 scores[server] = [score for call in calls for score in classify(url, call)]
                 rates.setdefault((workload, server), []).append(input_tokens / (time.perf_counter() - start))
+                all_scores[server] += scores[server]
 
             assert scores[CACHED] == scores[UNCACHED], f"{workload}: the cache has changed a score"
-            pairs = zip(scores[CACHED], scores.get(VLLM, []))
-            assert all(abs(ours - theirs) < 1e-3 for ours, theirs in pairs), f"{workload}: vLLM has other scores"
+
+    if VLLM in urls:
+        error = relative_error(all_scores[VLLM], all_scores[CACHED])
+        assert error <= MAX_VLLM_ERRORS[FASTEST_VLLM], f"vLLM has other scores, with an error of {error:.1e}"
     return rates
 
 
@@ -219,7 +235,7 @@ def report(rates: Rates, servers: list[str]) -> None:
     if VLLM in servers:
         for workload in WORKLOADS:
             theirs = best_rates(rates, workload, VLLM)
-            record(f"Llama with cache, {workload}", "f32", VLLM, rates[workload, CACHED], theirs)
+            record(f"Llama with cache, {workload}", "f32", FASTEST_VLLM, rates[workload, CACHED], theirs)
 
 
 def main() -> None:

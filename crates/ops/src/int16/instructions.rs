@@ -18,6 +18,7 @@ enum Kind {
     Avx2Vnni,
     Avx512,
     Avx512Vnni,
+    Winograd,
     I8mm,
 }
 
@@ -40,13 +41,18 @@ impl Instructions {
             Kind::Avx2Vnni => "avx-vnni",
             Kind::Avx512 => "avx512",
             Kind::Avx512Vnni => "avx512-vnni",
+            Kind::Winograd => "avx512-vnni-winograd",
             Kind::I8mm => "i8mm",
         }
     }
 
     /// Returns true if int16 has been measured to be much faster than f32 with these instructions (docs/bench.md).
     pub(super) fn outruns_f32(self) -> bool {
-        matches!(self.0, Kind::Avx2 | Kind::Avx512Vnni)
+        matches!(self.0, Kind::Avx2 | Kind::Avx512Vnni | Kind::Winograd)
+    }
+
+    pub(super) fn has_winograd(self) -> bool {
+        matches!(self.0, Kind::Winograd)
     }
 
     /// Computes a product.
@@ -61,7 +67,11 @@ impl Instructions {
             #[cfg(target_arch = "x86_64")]
             Kind::Avx512 if const { S::F32_LANES == 16 } => unsafe { avx512(simd, product) },
             #[cfg(target_arch = "x86_64")]
-            Kind::Avx512Vnni if const { S::F32_LANES == 16 } => unsafe { avx512_vnni(simd, product) },
+            Kind::Winograd if const { S::F32_LANES == 16 } && !product.x.terms.is_empty() => unsafe {
+                avx512_winograd(simd, product);
+            },
+            #[cfg(target_arch = "x86_64")]
+            Kind::Avx512Vnni | Kind::Winograd if const { S::F32_LANES == 16 } => unsafe { avx512_vnni(simd, product) },
             #[cfg(target_arch = "aarch64")]
             Kind::I8mm if const { S::F32_LANES == 4 } => unsafe { super::i8mm::add(simd, product) },
             _ => add_portably(simd, product),
@@ -78,6 +88,7 @@ impl Kind {
         {
             use std::arch::is_x86_feature_detected as has;
             vec![
+                (Self::Winograd, 16, has!("avx512bw") && has!("avx512vnni") && is_zen5()),
                 (Self::Avx512Vnni, 16, has!("avx512bw") && has!("avx512vnni")),
                 (Self::Avx512, 16, has!("avx512bw")),
                 (Self::Avx2Vnni, 8, has!("avx2") && has!("fma") && has!("avxvnni")),
@@ -89,6 +100,15 @@ impl Kind {
         #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
         Vec::new()
     }
+}
+
+/// Returns true for AMD's family 26. It adds four vectors in a cycle and multiplies two, so Winograd's tile gains.
+#[cfg(target_arch = "x86_64")]
+fn is_zen5() -> bool {
+    let vendor = std::arch::x86_64::__cpuid(0);
+    let signature = std::arch::x86_64::__cpuid(1).eax;
+    let family = ((signature >> 8) & 0xf) + ((signature >> 20) & 0xff);
+    cast_slice::<_, u8>(&[vendor.ebx, vendor.edx, vendor.ecx]) == b"AuthenticAMD" && family == 26
 }
 
 /// A function of its own, because it is long and used in several places.
@@ -172,4 +192,42 @@ with_assembly! {
     avx512_vnni, "avx512bw,avx512vnni", __m512i, zmm_reg,
     "vpdpwssd {left}, {x}, {left_weights}
      vpdpwssd {right}, {x}, {right_weights} /* {scratch} is not needed */"
+}
+
+/// Adds a product with Winograd's tile. Without the assembly, the compiler loads the weights several times.
+#[cfg(target_arch = "x86_64")]
+#[target_feature(enable = "avx512bw,avx512vnni")]
+#[inline(never)]
+fn avx512_winograd<S: Simd>(simd: S, mut product: BlockProduct<'_>) {
+    use std::arch::asm;
+    use std::arch::x86_64::{__m512i, _mm512_adds_epu8, _mm512_cmpeq_epu8_mask, _mm512_set1_epi8};
+
+    use pulp::bytemuck::cast;
+
+    let zmm = cast::<S::i32s, __m512i>;
+    let add = |a, b| {
+        let sums: __m512i;
+        // SAFETY: the enabled features have the instruction, which uses only these registers.
+        unsafe {
+            asm!("vpaddw {}, {}, {}", lateout(zmm_reg) sums, in(zmm_reg) zmm(a), in(zmm_reg) zmm(b), options(nomem));
+        }
+        cast(sums)
+    };
+    let dot = |sums, a, b| {
+        let mut sums = zmm(sums);
+        // SAFETY: as above.
+        unsafe {
+            asm!("vpdpwssd {}, {}, {}", inout(zmm_reg) sums, in(zmm_reg) zmm(a), in(zmm_reg) zmm(b), options(nomem));
+        }
+        cast(sums)
+    };
+
+    super::winograd::Winograd { simd, add, dot }.add_whole(&mut product, |&rows, &columns| {
+        let [rows, columns] = [rows, columns].map(cast::<_, [__m512i; 2]>);
+        let saturated = |a, b| u128::from(_mm512_cmpeq_epu8_mask(_mm512_adds_epu8(a, b), _mm512_set1_epi8(-1)));
+        saturated(rows[0], columns[0]) | (saturated(rows[1], columns[1]) << 64)
+    });
+    if product.x.rows > 0 {
+        avx512_vnni(simd, product);
+    }
 }

@@ -14,14 +14,17 @@ mod instructions;
 mod rounding;
 mod rows;
 mod selection;
+mod terms;
 mod tile;
 mod weights;
+#[cfg_attr(not(target_arch = "x86_64"), allow(dead_code, reason = "only Zen 5 selects it"))]
+mod winograd;
 
 pub use self::blocks::int16_bytes;
 pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
 pub(super) use self::rounding::{Limit, round_vector};
 pub(super) use self::rows::{Int16Rows, RowStrips};
-pub(super) use self::selection::add_product;
+pub(super) use self::selection::{add_product, prefers_winograd};
 pub use self::selection::{int16_instructions, int16_outruns_f32};
 pub(super) use self::tile::{BlockProduct, Target};
 pub(super) use self::weights::{Int16Weights, WeightBlock, pair};

@@ -7,6 +7,7 @@ use rayon::prelude::*;
 
 use super::blocks::{Blocks, chunks_of};
 use super::rounding::Scaling;
+use super::terms::RowTerms;
 use super::weights::WeightBlock;
 use crate::tile::{STRIP_ROWS, UNROLL};
 use crate::vectorised;
@@ -21,6 +22,8 @@ pub(crate) struct Int16Rows {
     chunks: Vec<[i16; CHUNK_LEN]>,
     /// `[strip][block]`.
     scales: Vec<[f32; STRIP_ROWS]>,
+    /// `[strip][block]`. Empty if the rows take only the plain tile.
+    terms: Vec<RowTerms>,
     strip_chunks: usize,
     strip_blocks: usize,
 }
@@ -31,6 +34,7 @@ pub(crate) struct RowStrips<'a> {
     /// The chunks and the scales, from the first strip on.
     chunks: &'a [[i16; CHUNK_LEN]],
     scales: &'a [[f32; STRIP_ROWS]],
+    pub(super) terms: &'a [RowTerms],
     strip_chunks: usize,
     strip_blocks: usize,
     pub(super) rows: usize,
@@ -56,6 +60,17 @@ impl Int16Rows {
             let is_whole = strip.len() == chunks.len() * CHUNK_LEN;
             let strip = if is_whole { strip.as_chunks().0 } else { &padded(strip, blocks.depth) };
             vectorised!(round_strip(strip, blocks, chunks, scales));
+        });
+    }
+
+    /// Computes the terms with which the rows can take Winograd's tile.
+    pub(crate) fn add_terms(&mut self, blocks: Blocks) {
+        self.terms.resize(self.scales.len(), RowTerms::of(&[]));
+        let strips = self.terms.par_chunks_mut(self.strip_blocks).zip(self.chunks.par_chunks(self.strip_chunks));
+        strips.for_each(|(terms, chunks)| {
+            vectorised!(for (block, terms) in terms.iter_mut().enumerate() {
+                *terms = RowTerms::of(&chunks[chunks_of(&blocks.range(block))]);
+            });
         });
     }
 
@@ -87,6 +102,7 @@ impl Int16Rows {
         // never shorter, because growing again would clear the memory
         self.chunks.resize(self.chunks.len().max(strips * self.strip_chunks), [0; CHUNK_LEN]);
         self.scales.resize(strips * blocks, [0.0; STRIP_ROWS]);
+        self.terms.clear();
     }
 
     /// Replaces a row that is one block. `integers` has whole chunks.
@@ -104,7 +120,8 @@ impl Int16Rows {
         // a matmul in f32 has no rounded rows
         let chunks = self.chunks.get(first_strip * strip_chunks..).unwrap_or_default();
         let scales = self.scales.get(first_strip * strip_blocks..).unwrap_or_default();
-        RowStrips { chunks, scales, strip_chunks, strip_blocks, rows }
+        let terms = self.terms.get(first_strip * strip_blocks..).unwrap_or_default();
+        RowStrips { chunks, scales, terms, strip_chunks, strip_blocks, rows }
     }
 }
 
@@ -161,6 +178,16 @@ impl<'a> RowStrips<'a> {
         // checked here, so that the compiler does not check it for each strip
         assert!(chunks.start <= chunks.end && chunks.end <= self.strip_chunks && weights.block < self.strip_blocks);
         BlockStrips { remaining: self, block: weights.block, chunks }
+    }
+
+    /// Removes the strips that have all their rows, and returns their terms for a block.
+    #[inline(always)]
+    pub(super) fn take_whole_strips(&mut self, block: usize) -> impl Iterator<Item = &'a RowTerms> + use<'a> {
+        let strips = self.rows / STRIP_ROWS;
+        self.rows %= STRIP_ROWS;
+        self.chunks = &self.chunks[strips * self.strip_chunks..];
+        self.scales = &self.scales[strips * self.strip_blocks..];
+        std::mem::take(&mut self.terms)[block..].iter().step_by(self.strip_blocks).take(strips)
     }
 }
 

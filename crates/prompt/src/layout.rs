@@ -62,7 +62,7 @@ impl Layout {
     }
 
     /// True if the model reads plain contents as a single text, so that it knows no markup of turns.
-    pub fn is_plain_text(self) -> bool {
+    pub(crate) fn is_plain_text(self) -> bool {
         matches!(self, Self::Joined | Self::JoinedWithEos | Self::Response)
     }
 }

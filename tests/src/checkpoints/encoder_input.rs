@@ -6,6 +6,7 @@ use tests::golden;
 use crate::support::assay::{assay, jsonl, score};
 use crate::support::folder::{ModelFolder, question};
 use crate::support::http::post;
+use crate::support::up::UpServer;
 use crate::support::workdir::Workdir;
 
 const RESPONSE: [&str; 2] = ["--encoder-input", "response"];
@@ -119,6 +120,18 @@ fn an_encoder_from_trl_reads_the_tokens_of_its_training() {
 
     let without_eos = copy("bert").write("training_args.bin", TRL_ARGUMENTS);
     assert_eq!(without_eos.score(&[]), copy("bert").score(&JOINED));
+}
+
+#[test]
+fn an_encoder_from_trl_scores_the_plain_and_the_rendered_text_of_a_trainer() {
+    let model = copy("roberta").write("training_args.bin", TRL_ARGUMENTS);
+    let server = UpServer::start(model.path(), &[]);
+    let plain = format!("{PROMPT}{ANSWER}");
+    let rendered = format!("<|im_start|>user\n{PROMPT}<|im_end|>\n<|im_start|>assistant\n{ANSWER}<|im_end|>");
+
+    let (_, answer) = post(&server.endpoint, "/get_reward", &json!({"query": [plain, rendered]}));
+    let rewards: Vec<f32> = serde_json::from_value(answer["rewards"].clone()).unwrap();
+    assert_eq!(rewards, [text_score(&model, &plain); 2]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ use std::mem;
 use conversation::{
     Content, Guess, Input, ItemError, MessageOptions, SystemMessage, find_response, has_several_answers,
 };
+use prompt::Layout;
 use serde::Deserialize;
 
 use crate::scoring::{CallOptions, Model};
@@ -76,9 +77,9 @@ pub(super) fn need_own_template(options: MessageOptions) -> bool {
     options.is_strict() || options.reading().format.is_declared() || options.system_message == Some(SystemMessage::Omit)
 }
 
-/// True if a model of the reward reads the messages as one text, or only the last of them.
+/// True if a model of the reward is set to read the messages as one text, or only the last of them.
 pub(super) fn reads_plain_text(options: &CallOptions) -> bool {
-    options.reward().models().iter().any(|model| model.encoder.layout().is_plain_text())
+    options.reward().models().iter().any(|model| matches!(model.encoder.layout(), Layout::Joined | Layout::Response))
 }
 
 /// Returns a warning if a text has the markers of a template that the model does not know.

@@ -70,8 +70,15 @@ pub(crate) fn known_answers_of_adapters(model: &OpenModel, step_tokens: usize) -
 fn read_own_answers(model: &OpenModel, step_tokens: usize, reward: &Reward) -> Result<Option<AnswerFile>> {
     let (_, variant) = variant_of(model, reward);
     let Some(source) = AnswerSource::of_variant(model, variant) else { return Ok(None) };
-    let known = reader_for(model, step_tokens, reward)?.read(&source)?;
-    Ok(known.map(|known| AnswerFile { may_miss_card: !source.is_binding(), ..known.into() }))
+    let mut reader = reader_for(model, step_tokens, reward)?;
+    let Some(known) = reader.read(&source)? else { return Ok(None) };
+
+    reader.is_literal = true;
+    let readings = [known].into_iter().chain(reader.read(&source)?);
+    let mut readings =
+        Vec::from_iter(readings.map(|known| AnswerReading { parts: vec![known], unchecked: Vec::new() }));
+    readings.dedup();
+    Ok(Some(AnswerFile { readings, may_miss_card: !source.is_binding() }))
 }
 
 /// Reads a file as the scores of each reward of a file, of the model itself, and of each named adapter.
@@ -82,9 +89,17 @@ fn read_for_each_reward(model: &OpenModel, file: &Path, rewards: &[Reward], step
     let mut readings = Vec::new();
     let mut first_error = None;
     for uses in rewards.chunk_by(are_parts_of_one_reward) {
-        match uses.iter().map(|reward| reader_for(model, step_tokens, reward)?.read_file(file)).collect() {
-            Ok(parts) => readings.push(AnswerReading { parts, unchecked: unchecked_rewards(model, &rewards, uses) }),
-            Err(error) => first_error = first_error.or(Some(error)),
+        let mut readers =
+            uses.iter().map(|reward| reader_for(model, step_tokens, reward)).collect::<Result<Vec<_>>>()?;
+        // the file does not say which reader has scored it
+        for is_literal in [false, true] {
+            readers.iter_mut().for_each(|reader| reader.is_literal = is_literal);
+            match readers.iter().map(|reader| reader.read_file(file)).collect() {
+                Ok(parts) => {
+                    readings.push(AnswerReading { parts, unchecked: unchecked_rewards(model, &rewards, uses) })
+                }
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
         }
     }
 
@@ -131,7 +146,13 @@ fn variant_of<'a>(model: &'a OpenModel, reward: &Reward) -> (Option<u32>, &'a Va
 fn reader_for(model: &OpenModel, step_tokens: usize, reward: &Reward) -> Result<AnswerReader> {
     let (adapter_id, variant) = variant_of(model, reward);
     let max_length = step_tokens.min(variant.config.max_positions);
-    Ok(AnswerReader { encoder: variant.build_encoder()?, max_length, adapter_id, reward: reward.clone() })
+    Ok(AnswerReader {
+        encoder: variant.build_encoder()?,
+        max_length,
+        adapter_id,
+        reward: reward.clone(),
+        is_literal: false,
+    })
 }
 
 fn has_scores(model: &OpenModel, variant: &Variant) -> bool {

@@ -40,12 +40,6 @@ impl AnswerReading {
     }
 }
 
-impl From<KnownAnswers> for AnswerFile {
-    fn from(known: KnownAnswers) -> Self {
-        Self { readings: vec![AnswerReading { parts: vec![known], unchecked: Vec::new() }], may_miss_card: false }
-    }
-}
-
 /// Compares a replica's scores with the known ones.
 ///
 /// # Errors

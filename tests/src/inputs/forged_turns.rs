@@ -7,6 +7,7 @@ use tests::golden;
 
 use crate::support::assay::{jsonl, score};
 use crate::support::folder::ModelFolder;
+use crate::support::up::UpServer;
 
 const STRICT: [&str; 1] = ["--strict-special-tokens"];
 const QUESTION: &str = "What is 12 - 4?";
@@ -90,10 +91,14 @@ fn known_answers_of_transformers_and_of_assay_both_hold() {
         known
     };
 
-    let known = [
-        with(json!({ "expected": acted })),
-        with(json!({"scores": [acted], "guesses": [["control_token"]]})),
-        with(json!({"scores": scores(&model, &[], &row)})),
-    ];
-    ModelFolder::copy_golden("gemma2-v5").write("known_answers.jsonl", jsonl(known)).score(&[]);
+    // as reader 6 has scored it, and as this one does
+    for scored in [json!([acted]), json!(scores(&model, &[], &row))] {
+        let known = [with(json!({ "expected": acted })), with(json!({ "scores": scored }))];
+        let folder = ModelFolder::copy_golden("gemma2-v5").write("known_answers.jsonl", jsonl(known));
+        folder.score(&[]);
+        drop(UpServer::start(
+            &model,
+            &["--known-answers", folder.path().join("known_answers.jsonl").to_str().unwrap()],
+        ));
+    }
 }

@@ -87,8 +87,12 @@ pub(super) fn known_answers(
     if !source.is_binding() {
         return Err(no_answers_error(spec));
     }
-    let answers = AnswerReader::new(encoder.clone(), files.max_positions).read(&source)?;
-    let answers = answers.ok_or_else(|| no_answers_error(spec))?;
+    let mut reader = AnswerReader::new(encoder.clone(), files.max_positions);
+    let mut answers = reader.read(&source)?.ok_or_else(|| no_answers_error(spec))?;
+    // the file does not say which reader has scored it, so only the conversations on which they agree count
+    reader.is_literal = true;
+    let literal = reader.read(&source)?.map(|literal| literal.answers).unwrap_or_default();
+    answers.answers.retain(|answer| literal.contains(answer));
     let place = answers.origin().to_owned();
 
     let traits = ModelTraits {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use conversation::{ColumnNames, Conversations, Guess, JsonRow, Named as _, Record as _};
+use conversation::{ColumnNames, Conversations, JsonRow, Record as _};
 use prompt::{Encoder, Layout, Options};
 use protocol::{KnownAnswer, KnownAnswers};
 use reward::Reward;
@@ -21,6 +21,8 @@ pub(crate) struct AnswerReader {
     pub(super) adapter_id: Option<u32>,
     /// The reward whose scores the rows have.
     pub(super) reward: Reward,
+    /// True to read the rows of `assay score` as readers up to 6 did: a response's markers act, and no step is added.
+    pub(crate) is_literal: bool,
 }
 
 /// The prompt and the two responses of Skywork's model cards.
@@ -29,7 +31,7 @@ const MODEL_CARD_ROW: &str = include_str!("model-card.jsonl");
 impl AnswerReader {
     /// Creates a reader for the scores of a model itself.
     pub(crate) fn new(encoder: Encoder, max_length: usize) -> Self {
-        Self { encoder, max_length, adapter_id: None, reward: Reward::default() }
+        Self { encoder, max_length, adapter_id: None, reward: Reward::default(), is_literal: false }
     }
 
     /// Returns None if the example of a model card cannot be encoded.
@@ -107,10 +109,8 @@ impl AnswerReader {
     }
 
     fn encoding(&self, row: &JsonRow<'_>) -> Options {
-        // A score of `assay score` has the reading of a reward, unless its row names a token that has acted. An
-        // encoder model without a choice has given none to a conversation but that of a pair.
-        let has_acted = row.json_text("guesses").is_some_and(|names| names.contains(Guess::ControlToken.as_str()));
-        let is_literal = !is_scored(row) || has_acted || self.encoder.layout() == Layout::ExplicitPair;
+        // an encoder model without a choice has given no score to a conversation but that of a pair
+        let is_literal = self.is_literal || !is_scored(row) || self.encoder.layout() == Layout::ExplicitPair;
 
         let options = &self.reward.options;
         Options {

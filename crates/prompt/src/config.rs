@@ -217,7 +217,7 @@ impl Config {
             None if !ignores_template && let Some(own) = select_template(template_field, sources, &special_tokens)? => {
                 (Layout::Template, Some(own))
             }
-            None => (Layout::without_template(sources, model.family.is_some()), None),
+            None => (layout_without_template(sources, model.family.is_some()), None),
         };
         let template = template.or_else(|| TemplateText::of_layout(layout));
         let is_from_trainer = template.as_ref().is_some_and(|template| template.source.is_from_trainer());
@@ -281,6 +281,20 @@ fn take_tokens(fields: &mut ConfigFields, sources: &Sources) -> Result<(SpecialT
     let special_tokens = SpecialTokens::take_from(fields, extra_tokens.unwrap_or_default())?;
     let added_tokens = ConfiguredTokens::from_legacy_file(sources.added_tokens.as_deref(), &special_tokens)?;
     Ok((special_tokens, added_tokens))
+}
+
+/// Returns the layout of a model whose files have no chat template.
+fn layout_without_template(sources: &Sources, is_encoder_model: bool) -> Layout {
+    let is_cross_encoder = sources.cross_encoder.is_some();
+    if !is_encoder_model {
+        return if is_cross_encoder { Layout::Pair } else { Layout::Template };
+    }
+
+    match sources.encoder_input {
+        None if sources.is_from_trl => Layout::JoinedWithEos,
+        None if sources.has_several_labels && !is_cross_encoder => Layout::ExplicitPair,
+        _ => Layout::Pair,
+    }
 }
 
 /// Returns the trainer's own template if the special tokens show which one it has used, and otherwise that of the

@@ -3,8 +3,6 @@
 
 use conversation::{Content, Input, Message, Role};
 
-use crate::Sources;
-
 /// The user's choice of the texts that an encoder model reads of a conversation with messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EncoderInput {
@@ -44,20 +42,6 @@ impl Layout {
             EncoderInput::Pair => None,
             EncoderInput::Joined => Some(Self::Joined),
             EncoderInput::Response => Some(Self::Response),
-        }
-    }
-
-    /// Returns the layout of a model whose files have no chat template.
-    pub(crate) fn without_template(sources: &Sources, is_encoder_model: bool) -> Self {
-        let is_cross_encoder = sources.cross_encoder.is_some();
-        if !is_encoder_model {
-            return if is_cross_encoder { Self::Pair } else { Self::Template };
-        }
-
-        match sources.encoder_input {
-            None if sources.is_from_trl => Self::JoinedWithEos,
-            None if sources.has_several_labels && !is_cross_encoder => Self::ExplicitPair,
-            _ => Self::Pair,
         }
     }
 

@@ -237,6 +237,30 @@ fn models_are_put_side_by_side() {
 }
 
 #[test]
+fn a_run_on_other_rows_is_marked_everywhere_and_has_no_rank() {
+    const MARKED: &str = "qwen2 (10 of 2985 rows)";
+    let set = EvalSet::new(10);
+    assert!(set.evaluate("part").stdout.contains(MARKED));
+    fs::write(set.path("published.jsonl"), jsonl([json!({"model": "whole", "Score": 0.0})])).unwrap();
+
+    for results in ["part", "part/results.json"] {
+        let board = eval(&[
+            "rewardbench",
+            "--compare",
+            &set.path(results),
+            &set.path("published.jsonl"),
+            "--output",
+            &set.path("board"),
+        ]);
+        let lines = words(&board.stdout);
+        assert_eq!([&lines[1][..2], &lines[2][..2]], [["1", "whole"], ["-", "qwen2"]], "{}", board.stdout);
+        for file in ["part/table.md", "part/report.html", "board/comparison.md", "board/comparison.html"] {
+            assert!(fs::read_to_string(set.path(file)).unwrap().contains(MARKED), "{file}");
+        }
+    }
+}
+
+#[test]
 fn bad_rows_are_counted_and_listed() {
     let set = EvalSet::new(3);
     let rows = fs::read_to_string(set.path("rows.jsonl")).unwrap();

@@ -26,9 +26,9 @@ pub fn leaderboard(standings: &[Standing]) -> Grid {
     let columns = columns(standings);
     let is_ranking = standings.len() > 1;
     let has_digests = standings.iter().any(|standing| standing.reward_digest.is_some());
-    let row = |(rank, standing): (usize, &Standing)| {
-        let model = standing.model.clone();
-        let mut cells = if is_ranking { vec![rank.to_string(), model, standing.kind.clone()] } else { vec![model] };
+    let row = |(rank, standing): (String, &Standing)| {
+        let model = standing.marked_name();
+        let mut cells = if is_ranking { vec![rank, model, standing.kind.clone()] } else { vec![model] };
         cells.extend(columns.iter().map(|column| standing.value(column).map_or("-".to_owned(), percent)));
         if has_digests {
             cells.push(standing.reward_digest.as_deref().unwrap_or("-").to_owned());
@@ -39,7 +39,7 @@ pub fn leaderboard(standings: &[Standing]) -> Grid {
     let names: &[&str] = if is_ranking { &["Rank", "Model", "Model Type"] } else { &["Model"] };
     let header =
         names.iter().chain(&columns).copied().chain(has_digests.then_some("Reward")).map(display_name).collect();
-    Grid { title: String::new(), header, names: names.len(), rows: (1..).zip(ranked(standings)).map(row).collect() }
+    Grid { title: String::new(), header, names: names.len(), rows: ranked(standings).into_iter().map(row).collect() }
 }
 
 /// Lists all lines of a table, with the numbers of rows and ties.
@@ -56,8 +56,12 @@ pub fn details(table: &Table) -> Grid {
         cells(line, indent)
     });
 
+    let mut rows = Vec::from_iter(rows);
+    // this table is also copied alone
+    rows[0][0] = table.marked_name(&rows[0][0]);
+
     let header = header.into_iter().map(str::to_owned).collect();
-    Grid { title: String::new(), rows: rows.collect(), names: 1, header }
+    Grid { title: String::new(), rows, names: 1, header }
 }
 
 /// Lists the accuracy of each criterion of a judge.

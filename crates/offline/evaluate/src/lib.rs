@@ -63,5 +63,5 @@ pub use self::page::{Board, EvaluationReport, Example, LossCurves, TrainingSumma
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
 pub use self::reader::ComparisonReader;
 pub use self::scored::{CriterionScores, ScoredComparison};
-pub use self::standing::{CLASSIFIER, GENERATIVE, Standing};
+pub use self::standing::{CLASSIFIER, GENERATIVE, OTHER_ROWS, Standing};
 pub use self::table::Table;

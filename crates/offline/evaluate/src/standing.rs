@@ -3,6 +3,7 @@
 use records::{BadRow, Row};
 
 use crate::benchmarks::Mean;
+use crate::table::marked_name;
 use crate::{Benchmark, Table};
 
 /// The results of a model.
@@ -16,7 +17,12 @@ pub struct Standing {
     pub reward_digest: Option<String>,
     /// The names and values of the results, from 0 to 1: the score first, then sections or subsets.
     pub values: Vec<(String, f64)>,
+    /// The way in which its rows differ from the benchmark's, if they do.
+    pub other_rows: Option<String>,
 }
+
+/// The field for [`Standing::other_rows`] in a file of results.
+pub const OTHER_ROWS: &str = "other_rows";
 
 /// RewardBench's name for models that return one number.
 pub const CLASSIFIER: &str = "Seq. Classifier";
@@ -29,7 +35,8 @@ impl Standing {
     /// Takes the results of a table.
     pub fn new(model: &str, table: &Table) -> Self {
         let values = table.headlines().map(|line| (line.name.clone(), line.values[0])).collect();
-        Self { model: model.to_owned(), kind: CLASSIFIER.to_owned(), reward_digest: None, values }
+        let other_rows = table.other_rows.clone();
+        Self { model: model.to_owned(), kind: CLASSIFIER.to_owned(), reward_digest: None, values, other_rows }
     }
 
     /// Reads published results: an object with a `model` and the accuracies of subsets, as the official tools write it,
@@ -65,7 +72,13 @@ impl Standing {
             kind: row.get("model_type")?.unwrap_or_default(),
             reward_digest: None,
             values,
+            other_rows: row.get(OTHER_ROWS)?,
         })
+    }
+
+    /// Returns the model's name, with a mark if its score is not that of the benchmark.
+    pub(crate) fn marked_name(&self) -> String {
+        marked_name(&self.model, self.other_rows.as_deref())
     }
 
     /// Returns the value with this name.
@@ -85,13 +98,20 @@ pub(crate) fn columns(standings: &[Standing]) -> Vec<&str> {
     columns
 }
 
-/// Sorts models by score, the best first, and equal ones by the sum of their values.
-pub(crate) fn ranked(standings: &[Standing]) -> Vec<&Standing> {
+/// Returns the models with their ranks: by score, the best first, and equal ones by the sum of their values. Beside
+/// results on the benchmark's rows, those on other rows come last and have no rank.
+pub(crate) fn ranked(standings: &[Standing]) -> Vec<(String, &Standing)> {
+    let is_complete = |standing: &Standing| standing.other_rows.is_none();
     let score = |standing: &Standing| standing.values.first().map_or(0.0, |(_, score)| *score);
     let total = |standing: &Standing| standing.values.iter().map(|(_, value)| value).sum::<f64>();
     let mut ranked: Vec<_> = standings.iter().collect();
     ranked.sort_by(|a, b| score(b).total_cmp(&score(a)).then(total(b).total_cmp(&total(a))));
-    ranked
+    ranked.sort_by_key(|standing| !is_complete(standing));
+
+    let has_complete = standings.iter().any(is_complete);
+    let rank =
+        |rank: usize, standing| if has_complete && !is_complete(standing) { "-".to_owned() } else { rank.to_string() };
+    (1..).zip(ranked).map(|(position, standing)| (rank(position, standing), standing)).collect()
 }
 
 /// Returns the weighted mean of values; `None` if there are none.

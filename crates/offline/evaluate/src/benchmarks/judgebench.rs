@@ -15,6 +15,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     title: "JudgeBench",
     read,
     overall: &[("Micro", Mean::Rows), ("Macro", Mean::Sections)],
+    sizes: &[350, 270],
     ..DEFAULTS
 };
 

@@ -42,8 +42,10 @@ pub struct Benchmark {
     pub max_length: Option<NonZeroUsize>,
     /// The side from which longer conversations are truncated.
     pub truncate: Truncate,
-    /// The number of rows of the complete benchmark.
-    pub size: Option<usize>,
+    /// The number of rows in each split of the complete benchmark; empty if that is not known.
+    pub(crate) sizes: &'static [usize],
+    /// The subsets that a complete run has, besides those of its sections.
+    pub(crate) subsets: &'static [&'static str],
 }
 
 /// Several subsets that are shown as one.
@@ -99,7 +101,8 @@ const DEFAULTS: Benchmark = Benchmark {
     overall: &[("Score", Mean::Rows)],
     max_length: None,
     truncate: Truncate::Left,
-    size: None,
+    sizes: &[],
+    subsets: &[],
 };
 
 /// The limit in RewardBench's scripts, which other benchmarks have adopted.

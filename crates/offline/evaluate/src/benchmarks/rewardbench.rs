@@ -65,6 +65,6 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     ],
     overall: &[("Score", Mean::Sections)],
     max_length: REWARDBENCH_MAX_LENGTH,
-    size: Some(2985),
+    sizes: &[2985],
     ..DEFAULTS
 };

@@ -30,7 +30,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     max_length: REWARDBENCH_MAX_LENGTH,
     // the official script leaves this to the tokenizer, whose default it is
     truncate: Truncate::Right,
-    size: Some(1865),
+    sizes: &[1865],
     ..DEFAULTS
 };
 

@@ -17,7 +17,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     columns: &["Accuracy", "Reciprocal rank"],
     judge,
     max_length: REWARDBENCH_MAX_LENGTH,
-    size: Some(483),
+    sizes: &[483],
     ..DEFAULTS
 };
 

@@ -15,6 +15,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     read,
     overall: &[("Score", Mean::Sections)],
     max_length: REWARDBENCH_MAX_LENGTH,
+    subsets: &["Helpfulness, pairs", "Helpfulness, best-of-n", "Harmlessness, pairs", "Harmlessness, best-of-n"],
     ..DEFAULTS
 };
 

@@ -25,7 +25,7 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
     ],
     overall: &[("Score", Mean::Sections)],
     max_length: REWARDBENCH_MAX_LENGTH,
-    size: Some(1327),
+    sizes: &[1327],
     ..DEFAULTS
 };
 

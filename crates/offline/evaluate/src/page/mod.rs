@@ -119,6 +119,7 @@ impl EvaluationReport<'_> {
     /// If its template fails.
     pub fn html(&self) -> Result<String, Error> {
         let Self { model, benchmark, table, scored, examples, facts, training, has_logits } = *self;
+        let model = table.marked_name(model);
         let mut tiles: Vec<&TableLine> = table.headlines().collect();
         if tiles.len() > MAX_TILES {
             tiles.retain(|line| line.kind == Kind::Overall);
@@ -156,9 +157,9 @@ impl Board<'_> {
             let below = standings.iter().filter(|other| other.value(column) < Some(value)).count();
             Some((value, below as f64 / standings.len() as f64))
         };
-        let row = |standing: &Standing| {
+        let row = |(rank, standing): (String, &Standing)| {
             let cells: Vec<_> = columns.iter().map(|column| cell(standing, column)).collect();
-            json!({ "model": standing.model, "kind": standing.kind, "cells": cells })
+            json!({ "rank": rank, "model": standing.marked_name(), "kind": standing.kind, "cells": cells })
         };
         let rows: Vec<_> = ranked(standings).into_iter().map(row).collect();
 

@@ -64,3 +64,25 @@ fn an_empty_table_scores_zero() {
         assert_eq!(Table::new(benchmark, &[]).score(), 0.0);
     }
 }
+
+#[test]
+fn only_the_rows_of_the_benchmark_have_no_mark() {
+    let mark = |benchmark, subsets: &[(&str, usize)]| {
+        let row = |subset: &str| ScoredComparison {
+            subset: subset.to_owned(),
+            chosen: 3,
+            scores: vec![0.0; 6],
+            ..ScoredComparison::default()
+        };
+        let rows = Vec::from_iter(subsets.iter().flat_map(|(subset, count)| vec![row(subset); *count]));
+        Table::new(crate::find_benchmark(benchmark).unwrap(), &rows).other_rows
+    };
+
+    let whole = [("chat", 129), ("math", 529), ("code", 228), ("safety-refuse", 284), ("safety-response", 157)];
+    assert_eq!(mark("rmbench", &whole), None);
+    assert_eq!(mark("rmbench", &whole[..4]).unwrap(), "1170 of 1327 rows");
+    assert_eq!(mark("rmbench", &[("math", 1327)]).unwrap(), "1327 rows without chat");
+    assert_eq!(mark("rewardbench", &[("hep-go", 5123), ("shp", 7)]).unwrap(), "5123 rows instead of 2985");
+    assert_eq!(mark("rmb", &[("Helpfulness, pairs", 9)]).unwrap(), "9 rows without Helpfulness, best-of-n");
+    assert_eq!([mark("judgebench", &[("Math", 270)]), mark("pairs", &[("", 8)])], [None, None]);
+}

@@ -112,13 +112,9 @@ fn report(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Benchmar
     }
     print_grids(&evaluation.grids())?;
 
-    let missing_sections = evaluation.table.missing_sections(evaluation.benchmark);
-    if !missing_sections.is_empty() {
-        tracing::warn!(
-            "the score is not comparable with {}: there are no rows for {}; use `assay eval pairs` for arbitrary rows",
-            evaluation.benchmark.title,
-            missing_sections.join(", ")
-        );
+    if let Some(rows) = &evaluation.table.other_rows {
+        let title = evaluation.benchmark.title;
+        tracing::warn!("the score has other rows ({rows}), so it is not comparable with published results of {title}");
     }
 
     Ok(exit_code(evaluation.bad_rows.count() + evaluation.unscored.count()))

@@ -7,8 +7,8 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use conversation::Message;
 use evaluate::{
-    Benchmark, Board, ComparisonItem, EvaluationReport, Example, Grid, Kind, OrderResults, ScoredComparison, Table,
-    TableLine, criteria_grid, details, leaderboard,
+    Benchmark, Board, ComparisonItem, EvaluationReport, Example, Grid, Kind, OTHER_ROWS, OrderResults,
+    ScoredComparison, Table, TableLine, criteria_grid, details, leaderboard,
 };
 use records::{BadRows, Writer};
 use serde::Serialize;
@@ -152,7 +152,8 @@ impl Evaluation<'_> {
             let name = if line.name.is_empty() { "Score" } else { line.name.as_str() };
             (name, json!(line.values[0]))
         });
-        values.chain(self.model_fields()).collect()
+        let other_rows = self.table.other_rows.iter().map(|rows| (OTHER_ROWS, json!(rows)));
+        values.chain(self.model_fields()).chain(other_rows).collect()
     }
 
     /// Returns the fields with which RewardBench's files describe the model.
@@ -210,8 +211,7 @@ impl Evaluation<'_> {
 
     /// Returns the facts about the run that the report shows.
     fn facts(&self) -> Vec<(&'static str, String)> {
-        let full_size = self.benchmark.size.map(|size| format!(", {} has {size}", self.benchmark.title));
-        let mut facts = vec![("Comparisons", format!("{}{}", self.scored.len(), full_size.unwrap_or_default()))];
+        let mut facts = vec![("Comparisons", self.scored.len().to_string())];
 
         if let Some(header) = self.header {
             let Header { max_length, truncate, .. } = header;

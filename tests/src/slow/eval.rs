@@ -16,6 +16,7 @@ use tests::{golden, repo_root};
 use crate::support::assay::{CommandOutput, assay, command, jsonl, score, wait_until};
 use crate::support::tools::python_with;
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 const MODEL: &str = "qwen2";
 const SUBSETS: [&str; 5] = ["alpacaeval-easy", "mt-bench-hard", "donotanswer", "math-prm", "hep-rust"];
@@ -257,6 +258,22 @@ fn a_run_on_other_rows_is_marked_everywhere_and_has_no_rank() {
         for file in ["part/table.md", "part/report.html", "board/comparison.md", "board/comparison.html"] {
             assert!(fs::read_to_string(set.path(file)).unwrap().contains(MARKED), "{file}");
         }
+    }
+}
+
+#[test]
+fn the_files_of_rmbench_name_their_domain_and_other_rows_get_their_own_mean() {
+    let styles = |answer: &str| json!([answer, format!("It is {answer}"), format!("**{answer}**")]);
+    let row = |id| json!({"id": id, "subset": "alpacaeval", "prompt": "2 + 2?", "chosen": styles("4"), "rejected": styles("5")});
+    let work = Workdir::with_rows([]);
+
+    for (file, subset) in [("chat_filtered.json", "chat"), ("mine.json", "alpacaeval")] {
+        work.write(file, &json!([row(1), row(2)]).to_string());
+        work.check(&format!("eval rmbench {file} --model model --output {subset}"), 0, "(2 of 1327 rows)");
+        let evaluation = &work.rows(&format!("{subset}/evaluation.json"))[0];
+        let lines = evaluation["table"]["lines"].as_array().unwrap();
+        assert_eq!(lines.last().unwrap()["name"], subset);
+        assert!(lines.iter().all(|line| line["values"] == lines[0]["values"] && line["interval"][1].is_number()));
     }
 }
 

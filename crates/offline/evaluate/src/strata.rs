@@ -186,11 +186,14 @@ impl Strata {
 
         let overall = self.benchmark.overall.iter().map(|(_, averaging)| {
             let parts: Vec<_> = match averaging {
-                Mean::Rows => subsets.iter().zip(self.subsets.iter().map(|subset| subset.rows as f64)).collect(),
                 Mean::Sections if self.benchmark.sections.is_empty() => {
                     subsets.iter().map(|part| (part, 1.0)).collect()
                 }
-                Mean::Sections => sections.iter().zip(self.sections.iter().map(|section| section.weight)).collect(),
+                Mean::Sections if !sections.is_empty() => {
+                    sections.iter().zip(self.sections.iter().map(|section| section.weight)).collect()
+                }
+                // also if no row belongs to a section
+                _ => subsets.iter().zip(self.subsets.iter().map(|subset| subset.rows as f64)).collect(),
             };
             combine(&parts)
         });

@@ -30,15 +30,31 @@ pub(super) const DEFINITION: Benchmark = Benchmark {
 };
 
 fn read(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
-    let domain_column = if row.json_text("domain").is_some() { "domain" } else { "subset" };
     let id: Value = row.get("id")?.unwrap_or_default();
-    let domain: String = row.require(domain_column)?;
+    let domain = read_domain(row)?;
 
     let comparison = Comparison::from_row(row, columns)?;
     if (comparison.chosen, comparison.responses.len()) != (STYLES, 2 * STYLES) {
         return Err(row.error("expected three chosen and three rejected responses"));
     }
     Ok(vec![ComparisonItem::new(row, id, domain, comparison)])
+}
+
+/// Reads the column `domain`. The authors' repository has it only in the names of files, such as `chat_filtered.json`.
+fn read_domain(row: &Row) -> Result<String, BadRow> {
+    if let Some(domain) = row.get("domain")? {
+        return Ok(domain);
+    }
+
+    let subset: Option<String> = row.get("subset")?;
+    let file = row.place().file.rsplit('/').next().unwrap_or_default();
+    let start_of_file = file.split(['_', '.']).next();
+    let domains = || DEFINITION.sections.iter().flat_map(|section| section.subsets).map(|(domain, _)| *domain);
+    let mut names = [subset.as_deref(), start_of_file].into_iter().flatten();
+    match names.find(|name| domains().any(|domain| domain.eq_ignore_ascii_case(name))) {
+        Some(domain) => Ok(domain.to_owned()),
+        None => row.require("subset"),
+    }
 }
 
 fn judge(scored: &ScoredComparison) -> Vec<f64> {

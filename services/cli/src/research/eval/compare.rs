@@ -32,7 +32,9 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
         && !others.is_empty()
     {
         for (other, _) in others {
-            differences.push((other.model_name.as_str(), evaluate::compare(benchmark, &best.scored, &other.scored)));
+            let difference = evaluate::compare(benchmark, &best.scored, &other.scored);
+            ensure!(difference.rows > 0, "{} and {} have no row in common", best.model_name, other.model_name);
+            differences.push((other.model_name.as_str(), difference));
         }
         grids.push(evaluate::differences(&best.model_name, &differences));
         against_best = Some((best.model_name.as_str(), differences.as_slice()));

@@ -6,6 +6,7 @@
     one     problems with one wrong step in the rejected solution
     many    problems with mistakes in all its steps, from which a model learns faster
     unseen  as `one`, with problems that the other kinds never have
+    samples unseen problems with eight labelled solutions each, in place of pairs
 
 The problem of the model card (docs/model-card.jsonl) is never generated.
 """
@@ -174,17 +175,37 @@ def pair(rng: random.Random, kind: str) -> dict[str, str]:
     return {"prompt": story(rng, it), "chosen": solution(it), "rejected": rejected} if rejected else pair(rng, kind)
 
 
+def is_unseen(prompt: str) -> bool:
+    return zlib.crc32(prompt.encode()) % 10 == 0
+
+
 def pairs(kind: str, count: int, seed: int) -> Iterator[dict[str, str]]:
     """Return preference pairs with different prompts."""
     rng, known = random.Random(seed), set()
     while len(known) < count:
         made = pair(rng, kind)
-        is_unseen = zlib.crc32(made["prompt"].encode()) % 10 == 0
-        if made["prompt"] not in known and is_unseen == (kind == "unseen"):
+        if made["prompt"] not in known and is_unseen(made["prompt"]) == (kind == "unseen"):
             known.add(made["prompt"])
             yield made
 
 
+# === samples ===
+
+
+def samples(count: int, seed: int) -> Iterator[dict[str, object]]:
+    """Return unseen problems with eight solutions, in which each step is wrong half of the time."""
+    rng, known = random.Random(seed), set()
+    while len(known) < count:
+        it = problem(rng)
+        prompt = story(rng, it)
+        mistakes = [[place for place in range(len(it.steps)) if rng.random() < 0.5] for _ in range(8)]
+        responses = [solution(it, wrong) for wrong in mistakes]
+        if prompt not in known and is_unseen(prompt) and all(responses):
+            known.add(prompt)
+            yield {"prompt": prompt, "responses": responses, "correct": [not wrong for wrong in mistakes]}
+
+
 if __name__ == "__main__":
-    for made in pairs(sys.argv[1], int(sys.argv[2]), int(sys.argv[3])):
+    kind, count, seed = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
+    for made in samples(count, seed) if kind == "samples" else pairs(kind, count, seed):
         print(json.dumps(made, ensure_ascii=False))

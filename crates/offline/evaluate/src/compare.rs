@@ -70,7 +70,7 @@ pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[Scor
 }
 
 /// Returns the probability that a fair coin falls at least as unevenly.
-fn sign_test(heads: usize, tails: usize) -> f64 {
+pub(crate) fn sign_test(heads: usize, tails: usize) -> f64 {
     let tosses = (heads + tails) as f64;
     let fewer = heads.min(tails);
 

@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
+use serde::Serialize;
+
 use crate::standing::{columns, ranked};
 use crate::{Difference, Gap, Kind, Standing, Table, TableLine};
 
 /// A table of text.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Grid {
     /// The title; empty if the header is sufficient.
     pub title: String,
@@ -73,8 +75,7 @@ pub fn criteria_grid(lines: &[TableLine]) -> Grid {
 fn cells(line: &TableLine, indent: &str) -> Vec<String> {
     let mut cells = vec![format!("{indent}{}", display_name(&line.name)), line.rows.to_string(), line.ties.to_string()];
     cells.extend(line.values.iter().map(|value| percent(*value)));
-    let interval = |[low, high]: [f64; 2]| format!("{} - {}", percent(low), percent(high));
-    cells.insert(4, line.interval.map_or_else(|| "-".to_owned(), interval));
+    cells.insert(4, line.interval.map_or_else(|| "-".to_owned(), percent_interval));
     cells
 }
 
@@ -113,6 +114,11 @@ pub fn differences(first: &str, others: &[(&str, Difference)]) -> Grid {
 /// Formats a share as a percentage with one decimal.
 pub(crate) fn percent(share: f64) -> String {
     format!("{:.1}", 100.0 * share)
+}
+
+/// Formats an interval of shares.
+pub(crate) fn percent_interval([low, high]: [f64; 2]) -> String {
+    format!("{} - {}", percent(low), percent(high))
 }
 
 /// Formats the difference of two shares, with its sign.

@@ -24,6 +24,7 @@
 //! | `items`, `reader` | comparisons to be scored, and how rows become them |
 //! | `scored`, `score_files` | comparisons with scores, and score files of several tools |
 //! | `process` | ProcessBench, whose rows are no comparisons: the first wrong step of a solution |
+//! | `best_of_n` | labelled samples, whose rows are no comparisons either: the accuracy of the best of k |
 //! | `strata` | a benchmark's score from its subsets |
 //! | `interval` | confidence intervals of scores and of their differences |
 //! | `table`, `line` | the results, with confidence intervals |
@@ -35,6 +36,7 @@
 //! | `page` | reports in one HTML file each, with plots |
 
 mod benchmarks;
+mod best_of_n;
 mod compare;
 mod criteria;
 mod grid;
@@ -52,6 +54,7 @@ mod strata;
 mod table;
 
 pub use self::benchmarks::{BENCHMARKS, Benchmark, find_benchmark};
+pub use self::best_of_n::{BestOfN, CurvePoint, SAMPLES, Sample};
 pub use self::compare::{Difference, Gap, compare};
 pub use self::criteria::criterion_lines;
 pub use self::grid::{Grid, criteria_grid, details, differences, leaderboard};
@@ -59,7 +62,7 @@ pub use self::interval::wilson_interval;
 pub use self::items::ComparisonItem;
 pub use self::line::{Kind, TableLine};
 pub use self::orders::OrderResults;
-pub use self::page::{Board, EvaluationReport, Example, LossCurves, TrainingSummary};
+pub use self::page::{Board, EvaluationReport, Example, LossCurves, SamplesReport, TrainingSummary};
 pub use self::process::{PROCESSBENCH, ProcessResults, Solution};
 pub use self::reader::ComparisonReader;
 pub use self::scored::{CriterionScores, ScoredComparison};

@@ -84,7 +84,23 @@ pub(crate) async fn score_files(
     stats: &Path,
 ) -> Result<ScoreStats> {
     let outputs = JobOutputs { scores, stats: Some(stats), with_input: false, manifest: ManifestUse::None };
-    FileJob::open(plan, JobInput::open(input)?.with_columns(columns), outputs)?.run().await
+    let (stats, _) = FileJob::open(plan, JobInput::open(input)?.with_columns(columns), outputs)?.run().await?;
+    Ok(stats)
+}
+
+/// Scores all rows as `assay score --with-input --skip-finished` does. Returns the name of the model.
+#[cfg(feature = "research")]
+pub(crate) async fn score_with_input(
+    plan: ConnectionPlan,
+    input: Vec<PathBuf>,
+    columns: Vec<(String, String)>,
+    rubric: crate::args::RubricArgs,
+    scores: &Path,
+) -> Result<String> {
+    let outputs = JobOutputs { scores, stats: None, with_input: true, manifest: ManifestUse::SkipFinished };
+    let input = JobInput::open(input)?.with_columns(columns).with_rubric(rubric);
+    let (_, model) = FileJob::open(plan, input, outputs)?.run().await?;
+    Ok(model)
 }
 
 // === impl FileJob ===
@@ -124,8 +140,8 @@ impl FileJob {
         Ok(Self { plan, files })
     }
 
-    /// Scores the rows that an interrupted run has not. Returns the stats of all rows.
-    pub(super) async fn run(self) -> Result<ScoreStats> {
+    /// Scores the rows that an interrupted run has not. Returns the stats of all rows, and the name of the model.
+    pub(super) async fn run(self) -> Result<(ScoreStats, String)> {
         let Self { plan, mut files } = self;
         let ConnectionPlan { created: load_start, max_length, .. } = plan;
         let check_columns = plan.check_columns.clone();
@@ -141,7 +157,7 @@ impl FileJob {
             connection.shut_down().await;
             let stats = ScoreStats { reward_digest, readers: client.readers(), ..finished.stats };
             report(&stats, files.stats_file, finished.first_failure.as_deref())?;
-            return Ok(stats);
+            return Ok((stats, model.name));
         }
         files.begin(header.as_ref(), &client)?;
         let load_seconds = load_start.elapsed().as_secs_f64();
@@ -152,7 +168,7 @@ impl FileJob {
         connection.shut_down().await;
         files.scores.finish(&joined_input)?;
         files.finish(header, &model, &stats)?;
-        Ok(stats)
+        Ok((stats, model.name))
     }
 }
 

@@ -30,9 +30,9 @@ use self::args::Score as Args;
 #[cfg(feature = "research")]
 pub(crate) use self::connection::ScoreConnection;
 pub(crate) use self::connection::{ConnectionPlan, request_options, row_reader};
-#[cfg(feature = "research")]
-pub(crate) use self::file_job::score_files;
 use self::file_job::{FileJob, JobOutputs, ManifestUse};
+#[cfg(feature = "research")]
+pub(crate) use self::file_job::{score_files, score_with_input};
 #[cfg(feature = "research")]
 pub(crate) use self::hints::ExplainedError;
 pub(crate) use self::hints::{explain_client_error, explain_job_error};
@@ -88,7 +88,8 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         with_input: args.with_input,
         manifest: if args.skip_finished { ManifestUse::SkipFinished } else { ManifestUse::Write },
     };
-    FileJob::open(plan, input, outputs)?.run().await
+    let (stats, _) = FileJob::open(plan, input, outputs)?.run().await?;
+    Ok(stats)
 }
 
 /// Runs a future that scores, and drops its runtime without waiting for tasks that may still block.

@@ -15,7 +15,9 @@ use serde_json::json;
 use crate::grid::{display_name, p_value, percent, signed};
 use crate::scored::highest;
 use crate::standing::{columns, ranked};
-use crate::{Benchmark, Difference, Kind, ScoredComparison, Standing, Table, TableLine, criterion_lines};
+use crate::{
+    Benchmark, BestOfN, Difference, Grid, Kind, ScoredComparison, Standing, Table, TableLine, criterion_lines,
+};
 
 /// The report of one model on a benchmark.
 #[derive(Debug, Clone, Copy)]
@@ -74,6 +76,17 @@ pub struct Board<'a> {
     pub against: Option<(&'a str, &'a [(&'a str, Difference)])>,
 }
 
+/// The report of one or more rewards on labelled samples.
+#[derive(Debug, Clone, Copy)]
+pub struct SamplesReport<'a> {
+    /// The results of the rewards, on the same samples.
+    pub results: &'a [BestOfN],
+    /// The tables to show.
+    pub grids: &'a [Grid],
+    /// Names and values of the settings that the results depend on.
+    pub facts: &'a [(&'a str, String)],
+}
+
 /// A comparison to be shown in full.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Example {
@@ -107,6 +120,8 @@ const MAX_TILES: usize = 8;
 const PAGE: &str = include_str!("page.html");
 const REPORT: &str = include_str!("report.html");
 const BOARD: &str = include_str!("board.html");
+const SAMPLES: &str = include_str!("samples.html");
+const PLOTS: &str = include_str!("plots.html");
 const FILTERS: &str = include_str!("filters.js");
 const STYLE: &str = include_str!("page.css");
 
@@ -176,6 +191,23 @@ impl Board<'_> {
     }
 }
 
+// === impl SamplesReport ===
+
+impl SamplesReport<'_> {
+    /// Renders the report as HTML.
+    ///
+    /// # Errors
+    /// If its template fails.
+    pub fn html(&self) -> Result<String, Error> {
+        let Self { results, grids, facts } = *self;
+        let title = Vec::from_iter(results.iter().map(|result| result.model.as_str())).join(", ");
+        let verdicts = Vec::from_iter(results.iter().map(BestOfN::verdict));
+        let plots = Vec::from_iter(plots::best_of_k(results));
+        let body = json!({ "title": title, "verdicts": verdicts, "plots": plots, "grids": grids, "facts": facts });
+        render_page(&format!("{title}: best of n"), SAMPLES, &body)
+    }
+}
+
 /// Renders a template and puts it into the page's frame.
 fn render_page(title: &str, template: &str, body: &serde_json::Value) -> Result<String, Error> {
     let mut templates = Environment::new();
@@ -185,8 +217,9 @@ fn render_page(title: &str, template: &str, body: &serde_json::Value) -> Result<
     templates.add_filter("fixed", format_score);
     templates.add_filter("shown", |name: String| display_name(&name));
 
+    let template = template.replace("{# plots #}", PLOTS);
     // the name's extension .html turns on escaping
-    let body = Value::from_safe_string(templates.render_named_str("body.html", template, Value::from(Serde(body)))?);
+    let body = Value::from_safe_string(templates.render_named_str("body.html", &template, Value::from(Serde(body)))?);
     templates.render_named_str(
         "page.html",
         PAGE,

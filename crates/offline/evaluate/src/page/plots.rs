@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use serde::Serialize;
 
 use super::LossCurves;
-use crate::{Benchmark, ScoredComparison};
+use crate::{Benchmark, BestOfN, CurvePoint, ScoredComparison};
 
 /// A plot with its axes.
 #[derive(Debug, Serialize)]
@@ -18,6 +18,8 @@ pub(super) struct Plot {
     y: Axis,
     /// SVG paths with their CSS classes, which set the colours.
     marks: Vec<(&'static str, String)>,
+    /// CSS classes with the names of their lines.
+    legend: Vec<(&'static str, String)>,
 }
 
 /// An axis: its name, and its labels with their positions.
@@ -55,6 +57,9 @@ const GROUPS: usize = 12;
 /// The share of values at each end that is drawn at the edge. Outliers would compress all other values.
 const OUTLIER_SHARE: f64 = 0.005;
 
+/// The CSS classes of the curves of several rewards.
+const CURVES: [&str; 5] = ["good curve", "bad curve", "third curve", "fourth curve", "fifth curve"];
+
 /// Returns all plots for which there are values.
 pub(super) fn available_plots(benchmark: &Benchmark, scored: &[ScoredComparison], has_logits: bool) -> Vec<Plot> {
     // a tie that counts as right belongs above 0
@@ -83,6 +88,42 @@ pub(super) fn losses(curves: LossCurves<'_>) -> Option<Plot> {
         x: x.axis("steps"),
         y: y.axis("loss"),
         marks: vec![(dot, dots(x, y, points())), ("line", line(x, y, evaluations()))],
+        legend: Vec::new(),
+    })
+}
+
+/// Plots the accuracy of the best of k for each reward, with the interval and the baselines of the first one.
+pub(super) fn best_of_k(results: &[BestOfN]) -> Option<Plot> {
+    let first = &results.first()?.curve;
+    let log_k = |point: &CurvePoint| (point.k as f64).log2();
+    let points = results.iter().flat_map(|result| &result.curve);
+    let shares = points.flat_map(|point| [point.interval[0], point.interval[1], point.longest, point.best_possible]);
+    let x = Scale::new([0.0, log_k(first.last()?)], X_PIXELS);
+    let y = Scale::new(span(shares), Y_PIXELS);
+    let curve = |points: &[CurvePoint], share: fn(&CurvePoint) -> f64| {
+        line(x, y, points.iter().map(|point| (log_k(point), share(point))))
+    };
+
+    let lower = first.iter().map(|point| (log_k(point), point.interval[0]));
+    let upper = first.iter().rev().map(|point| (log_k(point), point.interval[1]));
+    let mut marks = vec![("good band", line(x, y, lower.chain(upper)))];
+    let mut legend = Vec::new();
+    for (result, class) in results.iter().zip(CURVES.into_iter().cycle()) {
+        marks.push((class, curve(&result.curve, |point| point.accuracy)));
+        legend.push((class, result.model.clone()));
+    }
+    marks.push(("line", curve(first, |point| point.best_possible)));
+    marks.push(("line dotted", curve(first, |point| point.longest)));
+    legend.extend([("line", "best possible".to_owned()), ("line dotted", "longest response".to_owned())]);
+
+    let ticks = first.iter().map(|point| (x.position(log_k(point)).round(), point.k.to_string())).collect();
+    Some(Plot {
+        title: "Accuracy of the best of k samples",
+        about: "k = 1 is chance. More samples stop helping where a curve is flat. The band is the 95 % CI.".to_owned(),
+        x: Axis { name: "k", ticks },
+        y: y.axis("right, %"),
+        marks,
+        legend,
     })
 }
 
@@ -117,6 +158,7 @@ fn histogram(margins: &[f64]) -> Option<Plot> {
         x: x.axis("margin"),
         y: y.axis("comparisons"),
         marks: vec![("good area", right_bars), ("bad area", wrong_bars)],
+        legend: Vec::new(),
     })
 }
 
@@ -137,7 +179,14 @@ fn calibration(margins: &[f64], has_logits: bool) -> Option<Plot> {
     }
     marks.push(("good dot", dots(x, y, means.into_iter())));
 
-    Some(Plot { title: "Calibration", about, x: x.axis("score difference"), y: y.axis("right, %"), marks })
+    Some(Plot {
+        title: "Calibration",
+        about,
+        x: x.axis("score difference"),
+        y: y.axis("right, %"),
+        marks,
+        legend: Vec::new(),
+    })
 }
 
 /// Plots scores by length; `None` if lengths are not known.
@@ -166,6 +215,7 @@ fn lengths(scored: &[ScoredComparison]) -> Option<Plot> {
         x: x.axis("tokens"),
         y: y.axis("score"),
         marks: vec![(wrong_dot, dots_of(false)), (right_dot, dots_of(true))],
+        legend: Vec::new(),
     })
 }
 
@@ -182,6 +232,7 @@ fn by_length(benchmark: &Benchmark, scored: &[ScoredComparison]) -> Option<Plot>
         x: x.axis("length of the right response minus the wrong one, tokens"),
         y: y.axis("right, %"),
         marks: vec![("line", line(x, y, zero.into_iter())), ("good dot", dots(x, y, means.into_iter()))],
+        legend: Vec::new(),
     })
 }
 

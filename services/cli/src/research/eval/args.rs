@@ -2,15 +2,16 @@
 
 use std::path::PathBuf;
 
+use anyhow::{Context as _, Result, anyhow, ensure};
 use clap::builder::{ArgPredicate, PossibleValuesParser};
 use conversation::RUBRIC_FIELD;
-use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, find_benchmark};
+use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, SAMPLES, find_benchmark};
 use records::Columns;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, TypedFlags, flag_ids};
+use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, TypedFlags, flag_ids, parse_column};
 use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
-/// Evaluate a reward model on a benchmark, or on your own pairs
+/// Evaluate a reward model on a benchmark, or on your own pairs or samples
 ///
 /// Example: assay eval rewardbench 'allenai/reward-bench/data/filtered*' --model Skywork/Skywork-Reward-V2-Qwen3-0.6B
 /// --output results
@@ -18,7 +19,9 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 /// FILE has the rows as the benchmark's authors publish them: Parquet, JSON Lines or a JSON array, optionally
 /// compressed with gzip or zstd. It may also be a folder, a pattern, or owner/name for a dataset on the Hugging Face
 /// hub. The benchmark `pairs` takes your own rows, with prompt, chosen and rejected, and optionally id and subset.
-/// Several responses in chosen or rejected make it best-of-n.
+///
+/// The benchmark `samples` measures if the best of n responses is right more often than a random one. It takes rows
+/// with prompt and responses, or a row for each response, and --label names the column that says which are right.
 ///
 /// The responses are scored as by `assay score`. With --output, the same command continues an interrupted run.
 ///
@@ -28,9 +31,10 @@ use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 #[command(
     mut_arg("model", |model| model.required_unless_present_any(["offline_scores", "compare", REWARD_FLAG])),
     mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None)),
-    mut_arg("column", |column| column.value_parser(|text: &str| parse_pair_column(text, &[RUBRIC_FIELD])).help(
+    mut_arg("column", |column| column.value_parser(parse_column).help(
         "Column to read under another name. NAME is rubric, or for `pairs` also prompt, chosen, rejected, prompt_end, \
-         system, history or tools. Example: chosen=better; a dot selects a field of an object, and rubric= reads no rubric"
+         system, history or tools. `samples` takes the names of `assay score`. Example: chosen=better; a dot selects a \
+         field of an object, and rubric= reads no rubric"
     )),
     mut_arg("truncate", |truncate| truncate.help(
         "Side to truncate longer conversations on; none refuses them [default: set by the benchmark]"
@@ -43,7 +47,7 @@ pub(crate) struct Eval {
     #[command(flatten)]
     typed: TypedFlags,
 
-    /// Benchmark that defines the format of the rows and the rules; `pairs` is for your own rows
+    /// Benchmark that defines the rows and the rules; `pairs` and `samples` are for your own rows
     #[arg(value_name = "BENCHMARK", value_parser = benchmark_names(), required_unless_present_any = ["offline_scores", "compare"])]
     benchmark: Option<String>,
 
@@ -51,13 +55,17 @@ pub(crate) struct Eval {
     #[arg(value_name = "FILE|OWNER/NAME", required_unless_present_any = ["offline_scores", "compare"])]
     pub(crate) files: Vec<PathBuf>,
 
+    /// Column that says which responses of `samples` are right: true or false, or 1 or 0
+    #[arg(long, value_name = "COLUMN")]
+    label: Option<String>,
+
     /// Folder for the output: scores, results in the format of the official tools, a table in Markdown, and a report
     /// for the browser. Scores that are there from the same run are reused
     #[arg(long, value_name = "DIR")]
     pub(crate) output: Option<PathBuf>,
 
-    /// Compute nothing, and make the tables from a file of scores, written by this command or by the benchmark's own
-    /// tools
+    /// Compute nothing, and make the tables from a file of scores. This command or the benchmark's own tools write such
+    /// a file. For `samples`, it is an output of `assay score --with-input`
     #[arg(long, value_name = "FILE", conflicts_with_all = ["files", "model", REWARD_FLAG, "endpoint", "compare"])]
     pub(crate) offline_scores: Option<PathBuf>,
 
@@ -96,14 +104,14 @@ pub(crate) struct Eval {
 }
 
 fn benchmark_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(BENCHMARKS.iter().map(|benchmark| benchmark.name).chain([PROCESSBENCH]))
+    PossibleValuesParser::new(BENCHMARKS.iter().map(|benchmark| benchmark.name).chain([SAMPLES, PROCESSBENCH]))
 }
 
 // === impl Eval ===
 
 impl Eval {
     /// Returns these flags with the model and the options of `--reward`.
-    pub(super) fn with_reward(&self) -> anyhow::Result<Self> {
+    pub(super) fn with_reward(&self) -> Result<Self> {
         Ok(Self { scoring: self.scoring.with_reward(&self.reward)?, ..self.clone() })
     }
 
@@ -121,6 +129,36 @@ impl Eval {
     /// Returns true for ProcessBench, whose rows are solutions in steps.
     pub(crate) fn is_processbench(&self) -> bool {
         self.benchmark.as_deref() == Some(PROCESSBENCH)
+    }
+
+    /// Returns true for labelled samples.
+    pub(super) fn is_samples(&self) -> bool {
+        self.benchmark.as_deref() == Some(SAMPLES)
+    }
+
+    /// Returns the column with the labels of samples.
+    pub(super) fn label(&self) -> Result<&str> {
+        self.label.as_deref().context("name the column that says which responses are right, as in --label correct")
+    }
+
+    /// Returns the columns of samples that have other names.
+    pub(super) fn sample_columns(&self) -> Vec<(String, String)> {
+        let mut columns = self.columns.column.clone();
+        if self.prompt_column != "prompt" {
+            columns.push(("prompt".to_owned(), self.prompt_column.clone()));
+        }
+        columns.extend(self.rubric_column.iter().map(|column| (RUBRIC_FIELD.to_owned(), column.clone())));
+        columns
+    }
+
+    /// Refuses the flags that only samples have.
+    pub(super) fn check_flags_of_comparisons(&self) -> Result<()> {
+        ensure!(self.label.is_none(), "--label is only for `assay eval samples`");
+        for (name, column) in &self.columns.column {
+            parse_pair_column(&format!("{name}={column}"), &[RUBRIC_FIELD])
+                .map_err(|problem| anyhow!("--column {name}: {problem}; other names are for `assay eval samples`"))?;
+        }
+        Ok(())
     }
 
     /// Returns the column with the rubric of each row, if a flag names it; empty for none.

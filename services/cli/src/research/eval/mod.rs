@@ -7,6 +7,7 @@ mod data;
 mod output;
 mod processbench;
 mod results;
+mod samples;
 mod scoring;
 mod store;
 
@@ -30,11 +31,17 @@ const MAX_LOGGED_ROWS: usize = 10;
 /// Runs the command.
 pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
     let args = &args.with_reward()?;
-    if !args.compare.is_empty() {
+    if !args.compare.is_empty() || args.offline_scores.is_some() {
         args.warn_of_scoring_flags();
+    }
+    if args.is_samples() || args.compare.first().is_some_and(|folder| samples::has_results(folder)) {
+        return samples::run(args);
+    }
+
+    args.check_flags_of_comparisons()?;
+    if !args.compare.is_empty() {
         compare::run(args)
     } else if let Some(file) = &args.offline_scores {
-        args.warn_of_scoring_flags();
         evaluate_offline(file, args)
     } else if args.is_processbench() {
         args.rubric.check_model(false)?;

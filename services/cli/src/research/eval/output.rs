@@ -20,6 +20,9 @@ use super::results::{Header, model_type, standing};
 use crate::research::write_text;
 use crate::screen;
 
+/// Name of the file with all numbers.
+pub(super) const EVALUATION_FILE: &str = "evaluation.json";
+
 /// Maximum number of wrong comparisons in a report, and of right ones.
 const MAX_EXAMPLES: usize = 200;
 
@@ -86,7 +89,7 @@ impl Evaluation<'_> {
     /// Writes all files. If `data` is available, the texts of the comparisons are read from it again.
     pub(super) fn write(&self, folder: &Path, data: Option<&BenchmarkData>) -> Result<()> {
         create_folder(folder)?;
-        write_text(&folder.join("evaluation.json"), &to_python_json(self)?)?;
+        write_text(&folder.join(EVALUATION_FILE), &to_python_json(self)?)?;
         if self.scored.is_empty() {
             return Ok(());
         }
@@ -266,7 +269,8 @@ pub(super) fn create_folder(folder: &Path) -> Result<()> {
     fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))
 }
 
-fn markdown(grids: &[Grid]) -> String {
+/// Formats tables as Markdown.
+pub(super) fn markdown(grids: &[Grid]) -> String {
     // these files are often printed to a terminal
     screen::visible_lines(&grids.iter().map(Grid::markdown).collect::<Vec<_>>().join("\n"))
 }

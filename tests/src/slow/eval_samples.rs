@@ -1,0 +1,122 @@
+//! Tests `assay eval samples`: every form of rows and every source of scores gives one curve.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::support::assay::jsonl;
+use crate::support::workdir::Workdir;
+
+const EVAL: &str = "eval samples --label correct";
+
+/// Returns six questions with four responses each.
+fn grouped() -> Vec<Value> {
+    let row = |n: usize| {
+        let responses = [2 * n, 2 * n + 1, 3 * n, 2 * n].map(|answer| format!("It is {answer}."));
+        let responses = Vec::from_iter(responses.iter().zip(0..).map(|(text, index)| "So. ".repeat(index) + text));
+        json!({"prompt": format!("What is twice {n}?"), "responses": responses, "correct": [true, false, false, true]})
+    };
+    (2..8).map(row).collect()
+}
+
+/// Returns the same samples with a row for each, the last responses first.
+fn single(rows: &[Value]) -> Vec<Value> {
+    let sample = |row: &Value, index: usize| {
+        let correct = u8::from(row["correct"][index] == true);
+        json!({"prompt": row["prompt"], "response": row["responses"][index], "correct": correct})
+    };
+    (0..4).rev().flat_map(|index| rows.iter().map(move |row| sample(row, index))).collect()
+}
+
+fn evaluation(work: &Workdir, folder: &str) -> Value {
+    serde_json::from_slice(&fs::read(work.path(folder).join("evaluation.json")).unwrap()).unwrap()
+}
+
+#[test]
+fn all_forms_of_rows_and_all_sources_of_scores_give_the_accuracy_of_select() {
+    let work = Workdir::with_rows(grouped());
+    work.write("single.jsonl", &jsonl(single(&grouped())));
+    work.check(&format!("{EVAL} rows.jsonl --model model --output local"), 0, "1 (chance)");
+    let curve = evaluation(&work, "local")["curve"].take();
+    assert_eq!([&curve[0]["accuracy"], &curve[2]["longest"], &curve[2]["best_possible"]], [0.5, 1.0, 1.0]);
+
+    work.run("select best local/scored.jsonl --output best.jsonl");
+    let is_right = |row: &&Value| {
+        let index = row["completion"][0]["content"].as_str().unwrap().matches("So.").count();
+        row["correct"][index] == true
+    };
+    assert_eq!(curve[2]["accuracy"], work.rows("best.jsonl").iter().filter(is_right).count() as f64 / 6.0);
+
+    let server = work.serve("--model model");
+    work.write("reward.toml", "model = './model'");
+    work.run("score model --input single.jsonl --with-input --output single.csv");
+    work.run("score model --input rows.jsonl --with-input --output rows.parquet");
+    for (folder, source) in [
+        ("local", "rows.jsonl --model model"),
+        ("single", "single.jsonl --reward reward.toml"),
+        ("remote", &format!("rows.jsonl --endpoint {}", server.endpoint)),
+        ("table", "--offline-scores single.csv"),
+        ("parquet", "--offline-scores rows.parquet"),
+    ] {
+        work.run(&format!("{EVAL} {source} --output {folder}"));
+        assert_eq!(evaluation(&work, folder)["curve"], curve, "{source}");
+    }
+}
+
+#[test]
+fn a_wrong_response_without_a_score_wins_unless_it_has_a_fallback_reward() {
+    let mut rows = grouped();
+    for row in &mut rows {
+        row["responses"][1] = json!("wall ".repeat(300));
+    }
+    let work = Workdir::with_rows(single(&rows));
+    work.check(&format!("{EVAL} rows.jsonl --model model --max-length 200 --output a"), 1, "6 responses have no score");
+    let curve = evaluation(&work, "a")["curve"].take();
+    assert_eq!([&curve[0]["accuracy"], &curve[2]["accuracy"], &curve[2]["longest"]], [0.5, 0.0, 0.0]);
+
+    work.write("reward.toml", "model = './model'\nmax_length = 200\nmissing = -50");
+    work.run(&format!("{EVAL} rows.jsonl --reward reward.toml --output b"));
+    assert!(evaluation(&work, "b")["curve"][1]["accuracy"].as_f64() > curve[1]["accuracy"].as_f64());
+}
+
+#[test]
+fn rewards_are_compared_on_the_same_samples() {
+    let scored = |scores: [u8; 4]| {
+        let rows = (0..40).map(|n| {
+            json!({"prompt": format!("{n}?"), "responses": ["a", "b", "c", "d"], "correct": [1, 0, 0, 1], "scores": scores})
+        });
+        jsonl(rows)
+    };
+    let work = Workdir::with_rows(grouped());
+    work.write("good.jsonl", &scored([4, 2, 1, 3]));
+    work.write("blind.jsonl", &scored([1; 4]));
+    work.check(&format!("{EVAL} --offline-scores good.jsonl --output good"), 0, "good beats chance: +50.0");
+    work.check(&format!("{EVAL} --offline-scores blind.jsonl --output blind"), 0, "blind does not beat chance: +0.0");
+
+    let printed = work.check("eval --compare blind good --output both", 0, "good against the others");
+    assert_eq!(work.run(&format!("{EVAL} --compare blind.jsonl good.jsonl")), printed);
+    let page = fs::read_to_string(work.path("both/comparison.html")).unwrap();
+    assert!(page.contains("good curve") && page.contains("bad curve") && page.contains("does not beat chance"));
+
+    work.run(&format!("{EVAL} rows.jsonl --model model --output fewer"));
+    work.check("eval --compare good fewer", 2, "have other samples");
+}
+
+#[test]
+fn mistakes_are_named_before_a_model_is_loaded() {
+    let work = Workdir::with_rows(grouped());
+    work.write(
+        "rated.jsonl",
+        &jsonl([json!({"prompt": "a", "responses": ["b", "c"], "correct": [5, 1], "one": true})]),
+    );
+    for (line, problem) in [
+        ("eval samples rows.jsonl", "--label correct"),
+        ("eval samples rows.jsonl --label right", "no column right"),
+        ("eval samples rows.jsonl --label scores", "rename that column"),
+        ("eval samples rated.jsonl --label correct", "1 or 0, but has 5"),
+        ("eval samples rated.jsonl --label one", "each of 2 responses, but has 1"),
+        ("eval pairs rows.jsonl --label correct", "only for `assay eval samples`"),
+    ] {
+        work.check(&format!("{line} --model ./absent"), 2, problem);
+    }
+}

@@ -120,3 +120,18 @@ fn mistakes_are_named_before_a_model_is_loaded() {
         work.check(&format!("{line} --model ./absent"), 2, problem);
     }
 }
+
+#[test]
+fn eval_pairs_refuses_samples_and_still_takes_scored_pairs() {
+    let work = Workdir::with_rows(grouped());
+    work.run("score model --input rows.jsonl --output plain.jsonl");
+    work.run("score model --input rows.jsonl --with-input --output scored.jsonl");
+    work.write("edited.jsonl", &jsonl(work.rows("scored.jsonl").split_off(1)));
+    for source in ["rows.jsonl --model model", "--offline-scores plain.jsonl", "--offline-scores edited.jsonl"] {
+        work.check(&format!("eval pairs {source}"), 2, "assay eval samples");
+    }
+
+    let work = Workdir::with_plain_pairs();
+    work.run("score model --input rows.jsonl --output plain.jsonl");
+    work.check("eval pairs --offline-scores plain.jsonl", 0, "Score");
+}

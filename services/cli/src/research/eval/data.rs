@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
-use conversation::{ColumnNames, ItemError, ItemErrorKind, ReadOptions, TextKind};
+use conversation::{ColumnNames, Conversations, ItemError, ItemErrorKind, ReadOptions, TextKind};
 use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
@@ -118,6 +118,12 @@ impl BenchmarkData {
 
         survey.left_out = items.left_out();
         survey
+    }
+
+    /// Returns true if the first row has responses, and does not say which are better.
+    pub(super) fn has_samples(&self) -> bool {
+        let mut rows = Rows::chain_files(self.files.iter().map(|file| Rows::open(file))).map(Unparsed::parse);
+        rows.find_map(Result::ok).is_some_and(|row| Conversations::are_unranked(&row, &ColumnNames::default()))
     }
 
     /// Returns the files with their SHA-256.

@@ -21,7 +21,7 @@ use records::BadRows;
 use self::args::Eval;
 use self::data::BenchmarkData;
 use self::output::Evaluation;
-use self::results::Results;
+use self::results::{Results, SAMPLES_ADVICE};
 use super::exit_code;
 use crate::{score, screen};
 
@@ -55,6 +55,7 @@ pub(crate) fn run(args: &Eval) -> Result<ExitCode> {
 fn evaluate_model(args: &Eval) -> Result<ExitCode> {
     let data = BenchmarkData::new(args, args.benchmark().context("name a benchmark")?)?;
     let survey = data.survey();
+    ensure!(survey.comparisons > 0 || !data.has_samples(), "the rows are {SAMPLES_ADVICE}");
     warn_of_rows(&survey.bad_rows, "could not be used, or are suspect");
     ensure!(survey.comparisons > 0, "there is nothing to score");
 

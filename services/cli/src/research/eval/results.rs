@@ -3,8 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
+use conversation::{ColumnNames, Conversations};
 use evaluate::{Benchmark, CLASSIFIER, GENERATIVE, ScoredComparison, Standing, Table};
+use job::FinishedFile;
 use records::{BadRow, BadRows, Row, Rows};
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +14,10 @@ use crate::research::InputFile;
 
 /// Name of the file of scores in an output folder.
 pub(super) const SCORES_FILE: &str = "scores.jsonl";
+
+/// The end of the error for samples, whose order says nothing.
+pub(super) const SAMPLES_ADVICE: &str = "samples without chosen and rejected: if a column says which responses are \
+                                         right, use `assay eval samples --label COLUMN`";
 
 /// The origin of the scores: the first line of the file.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -78,8 +84,12 @@ impl Results {
         let file = if path.is_dir() { path.join(SCORES_FILE) } else { path.to_owned() };
 
         let mut results = Self::new(path);
+        let mut has_samples = FinishedFile::open(file.clone()).has_unranked_rows();
         for row in Rows::open(&file)? {
-            results.add(row?);
+            let row = row?;
+            has_samples |= row.as_ref().is_ok_and(is_scored_sample);
+            ensure!(!has_samples, "{} has {SAMPLES_ADVICE}", file.display());
+            results.add(row);
         }
         results.sort();
         Ok(results)
@@ -148,6 +158,11 @@ impl Results {
         }
         Ok(())
     }
+}
+
+/// Returns true for a row of `assay score --with-input` that does not say which of its responses are better.
+fn is_scored_sample(row: &Row) -> bool {
+    row.json_text("status").is_some() && Conversations::are_unranked(row, &ColumnNames::default())
 }
 
 /// Returns the files that the scores in an output folder were made from; none if it has no readable scores.

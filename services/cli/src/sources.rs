@@ -36,6 +36,37 @@ pub(crate) fn files_of_run(names: &[PathBuf], hub: &HubOptions, run: Run<'_>) ->
     find(names, hub, "", run)
 }
 
+/// Refuses each folder with several splits, unless a run has begun with its files. `stored_hashes` looks up the hashes
+/// of that run.
+#[cfg(feature = "research")]
+pub(crate) fn check_splits(names: &[PathBuf], stored_hashes: &dyn Fn() -> Vec<String>) -> Result<()> {
+    names.iter().try_for_each(|name| check_splits_in(Path::new(""), name, stored_hashes))
+}
+
+/// Works like [`check_splits`], for one name that is relative to `base`.
+#[cfg(feature = "research")]
+pub(crate) fn check_splits_in(base: &Path, name: &Path, stored_hashes: &dyn Fn() -> Vec<String>) -> Result<()> {
+    let folder = base.join(name);
+    let files = if folder.is_dir() { records::files(&folder).unwrap_or_default() } else { Vec::new() };
+    let patterns = records::split_patterns(&folder, &files);
+    if patterns.len() < 2 {
+        return Ok(());
+    }
+
+    let patterns = Vec::from_iter(patterns.iter().map(|pattern| format!("'{}'", name.join(pattern).display())));
+    let problem = format!("{} has several splits", folder.display());
+    let advice = format!("name one of them, as {}", patterns.join(" or "));
+    anyhow::ensure!(are_stored(&files, &stored_hashes()), "{problem}: {advice}");
+    tracing::warn!("{problem}, and the run in --output began with all: for a new run, {advice}");
+    Ok(())
+}
+
+/// True if a run with these hashes began with all the files.
+fn are_stored(files: &[impl AsRef<Path>], hashes: &[String]) -> bool {
+    !hashes.is_empty()
+        && files.iter().all(|file| records::sha256(file.as_ref()).is_ok_and(|hash| hashes.contains(&hash)))
+}
+
 fn find(names: &[PathBuf], hub: &HubOptions, default_pattern: &str, run: Run<'_>) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for name in names {
@@ -82,10 +113,7 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
         return Ok(files);
     };
 
-    let stored_hashes = stored_hashes();
-    if !stored_hashes.is_empty()
-        && leftovers.iter().all(|file| records::sha256(file).is_ok_and(|hash| stored_hashes.contains(&hash)))
-    {
+    if are_stored(&leftovers, &stored_hashes()) {
         tracing::warn!(
             "{folder}: the run in --output began with removed.jsonl and matches.jsonl, so it still reads them; to leave \
              the removed rows out, choose another --output"

@@ -6,6 +6,7 @@ mod conventions;
 mod decontaminate;
 mod demo;
 mod device;
+mod folders;
 mod inspect;
 mod parts;
 mod score;

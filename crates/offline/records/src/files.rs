@@ -8,10 +8,10 @@ use glob::{MatchOptions, Pattern, glob_with};
 use crate::Error;
 
 /// The set of rows that a file belongs to.
-struct SetPart<'a> {
-    set: &'a str,
+pub(crate) struct SetPart<'a> {
+    pub(crate) set: &'a str,
     /// Number of files in the set, if the name states it.
-    parts: Option<usize>,
+    pub(crate) parts: Option<usize>,
 }
 
 /// Extensions of files with rows, by format. If a data set has several formats, only the first of these is read,
@@ -147,7 +147,7 @@ fn matching_files(pattern: &str) -> io::Result<Vec<PathBuf>> {
 
 impl<'a> SetPart<'a> {
     /// Parses the name of a file: `train-00000-of-00005.parquet` is one of 5 parts of `train`.
-    fn parse(name: &'a str) -> Self {
+    pub(crate) fn parse(name: &'a str) -> Self {
         let name_start = name.rfind('/').map_or(0, |slash| slash + 1);
         let stem = name[name_start..].find('.').map_or(name, |dot| &name[..name_start + dot]);
 

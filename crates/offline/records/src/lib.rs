@@ -30,6 +30,7 @@
 //! | `document` | reads the rows in one JSON object as lines |
 //! | `table` | converts CSV and TSV files to lines of JSON and back |
 //! | `files` | finds the files of a data set |
+//! | `splits` | tells the splits in a folder apart |
 //! | `rows` | reads the rows of a file in any supported format |
 //! | `row_start` | finds a row again without reading those before it |
 //! | `parquet` | converts Parquet files to lines and back; requires the feature `parquet` |
@@ -54,6 +55,7 @@ mod result_columns;
 mod row;
 mod row_start;
 mod rows;
+mod splits;
 mod spool;
 mod table;
 mod utf16;
@@ -67,6 +69,7 @@ pub use self::result_columns::{REWARD_NUMBERS, ResultColumn};
 pub use self::row::Row;
 pub use self::row_start::RowStart;
 pub use self::rows::{Rows, Unparsed, sha256};
+pub use self::splits::split_patterns;
 pub use self::spool::RowSpool;
 pub use self::table::read_as_cells;
 pub use self::writer::{Writer, is_table_name};

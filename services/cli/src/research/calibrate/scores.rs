@@ -62,6 +62,7 @@ impl<'a> PartScores<'a> {
     /// Scores the pairs with the reward of a file.
     pub(super) async fn compute(&mut self, args: &Calibrate, file: &RewardFile) -> Result<()> {
         ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be calibrated");
+        sources::check_splits(&args.files, &Vec::new)?;
         let files = sources::files(&args.files, &args.scoring.hub.options())?;
         let reward = &file.reward.name;
         let scoring = if args.scoring.remote.has_endpoint() {
@@ -101,6 +102,7 @@ impl<'a> PartScores<'a> {
 
     /// Reads the files of `--scores`.
     pub(super) fn read(&mut self, args: &Calibrate, file: &RewardFile) -> Result<()> {
+        sources::check_splits(&args.scores, &Vec::new)?;
         let files = sources::files(&args.scores, &args.scoring.hub.options())?;
         let set = ScoreSet::open(files);
         if let Some(manifest) = set.files().find_map(|file| file.manifest.as_ref()) {

@@ -63,6 +63,11 @@ fn resolve_files(recipe: &mut Recipe, args: &Args) -> Result<BTreeMap<String, Pa
     let hub = args.scoring.hub.options();
     let mut files_by_name = BTreeMap::new();
 
+    // only the sources: a step may well remove the prompts of all splits of a benchmark
+    for name in recipe.sources.iter().flat_map(|source| &source.files) {
+        sources::check_splits_in(&args.data, name, &Vec::new)?;
+    }
+
     for file_list in recipe.files() {
         for name in mem::take(file_list) {
             for file in sources::files(&[locate(&name, &args.data)], &hub)? {

@@ -12,6 +12,9 @@ use super::results::stored_data;
 use crate::research::InputFile;
 use crate::sources;
 
+/// The benchmarks that consist of a file or a folder for each subset, which may be named like a split.
+const HAVE_SUBSET_FILES: [&str; 3] = ["ppe", "rmb", "rmbench"];
+
 /// The files of a benchmark.
 #[derive(Debug, Clone)]
 pub(super) struct BenchmarkData {
@@ -52,6 +55,9 @@ impl BenchmarkData {
         );
 
         let stored_hashes = || InputFile::hashes(args.output.as_deref().map(stored_data).unwrap_or_default());
+        if !HAVE_SUBSET_FILES.contains(&benchmark.name) {
+            sources::check_splits(&args.files, &stored_hashes)?;
+        }
         let files =
             sources::files_of_run(&args.files, &args.scoring.hub.options(), sources::Run::Whole(&stored_hashes))?;
         if let Some(pipe) = files.iter().find(|file| !file.is_file()) {

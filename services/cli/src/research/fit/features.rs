@@ -105,6 +105,12 @@ impl FeatureCache {
         self.note.exists()
     }
 
+    /// Returns the hashes of the pairs with which a fit in this folder has begun.
+    pub(super) fn pair_hashes(&self) -> Vec<String> {
+        let notes = [self.read_note(), Self::new(&self.features.with_file_name("features.new")).read_note()];
+        notes.into_iter().flatten().flat_map(|(stored, _)| InputFile::hashes(stored.pairs)).collect()
+    }
+
     /// Returns true if it has features of this origin.
     pub(super) fn is_of(&self, origin: &Origin) -> bool {
         self.read_note().is_some_and(|(stored, _)| origin.matches(&stored))

@@ -32,6 +32,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let scoring = ScoringArgs { limits: spec.limits.clone(), ..args.scoring.clone() };
     let pair_files = sources::files(&args.pairs, &spec.hub)?;
     let cache = FeatureCache::new(&args.output);
+    sources::check_splits(&args.pairs, &|| cache.pair_hashes())?;
 
     let origin_of = |backbone: &_| Origin::new(args, &spec.limits, &pair_files, backbone);
     // a new head works with any rules, so those of the backbone are kept only for a named server or trainer

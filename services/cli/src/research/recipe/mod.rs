@@ -43,6 +43,7 @@ pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
         "--gpus must divide {batch_size}, the number of pairs in a step"
     );
 
+    sources::check_splits(&args.pairs, &Vec::new)?;
     let pair_files = sources::files(&args.pairs, &args.backbone.hub.options())?;
     let model = ExportedModel::open(args.backbone.resolve()?, args.trainer)?;
     let data_folder = args.output.join("data");

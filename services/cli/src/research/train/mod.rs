@@ -70,6 +70,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let Variant { checkpoint, config, .. } = &base.main;
 
     let stored_hashes = || pair_hashes(&saved_origin);
+    sources::check_splits(&args.pairs, &stored_hashes)?;
     let pair_files = sources::files_of_run(&args.pairs, &spec.hub, sources::Run::Whole(&stored_hashes))?;
     checkpoint.create_output_folder(&args.output, saved.is_some())?;
     check_inputs_outside(&pair_files, &args.output)?;

@@ -65,6 +65,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
 /// Scores the files. With `--output`, an interrupted run continues, and a finished one is not repeated.
 fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
+    sources::check_splits(&args.files, &Vec::new)?;
     let files = sources::files(&args.files, &args.scoring.hub.options())?;
     rows::check_labels(&files, args)?;
 

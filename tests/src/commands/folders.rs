@@ -116,3 +116,40 @@ fn a_run_that_began_with_several_splits_continues() {
     work.run("fit --model model --l2 0.1 --output one --pairs prefs/train.jsonl");
     work.check("fit --model model --l2 0.1 --output one --pairs prefs", 2, REFUSED);
 }
+
+fn sample() -> Value {
+    json!({"prompt": "What is 2 + 3?", "response": "5"})
+}
+
+#[test]
+fn partition_columns_reach_the_output_of_each_part() {
+    let work = Workdir::with_rows([sample()]);
+    for folders in ["policy=007/step=10", "policy=7/step=__HIVE_DEFAULT_PARTITION__", "policy=a%2Fb%20%C3%A9+5%/step=2"]
+    {
+        write_rows(&work, &format!("seed=1/table/{folders}/0.jsonl"), [sample()]);
+    }
+    let expected = [json!(["007", 10]), json!(["7", null]), json!(["a/b é+5%", 2])];
+    let columns = |file: &str| Vec::from_iter(work.rows(file).iter().map(|row| json!([row["policy"], row["step"]])));
+
+    work.run("score model --input seed=1/table --with-input --output all.parquet");
+    assert_eq!(columns("all.parquet"), expected);
+    assert_eq!(work.rows("all.parquet")[0].get("seed"), None);
+
+    work.run("score model --input seed=1/table/*/*/* --with-input --part 2/3 --output part.jsonl");
+    assert_eq!(columns("part.jsonl"), expected[2..]);
+}
+
+#[test]
+fn partition_columns_change_no_score_and_reach_rows_that_an_interrupted_run_has_scored() {
+    let work = Workdir::with_rows([sample(), sample()]);
+    write_rows(&work, "table/system=terse/prompt=v2/0.jsonl", [sample(), sample()]);
+    work.run("score model --input rows.jsonl --output plain.jsonl");
+    let plain = work.rows("plain.jsonl");
+    work.write("out.jsonl.answers.run", &work.manifest("plain.jsonl").to_string());
+    work.write("out.jsonl.answers", &format!("{}\n", plain[0]));
+
+    let printed = work.check("score model --input table --with-input --output out.jsonl", 0, "resuming");
+    assert!(printed.contains("the column system comes from the names of folders"), "{printed}");
+    let found = work.rows("out.jsonl").into_iter().map(|row| json!([row["system"], row["prompt"], row["scores"]]));
+    assert_eq!(Vec::from_iter(found), vec![json!(["terse", sample()["prompt"], plain[0]["scores"]]); 2]);
+}

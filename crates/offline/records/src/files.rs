@@ -21,13 +21,15 @@ const EXTENSIONS_BY_FORMAT: [&[&str]; 4] = [&["parquet"], &["jsonl", "ndjson"], 
 const METADATA_FILES: [&str; 4] = ["dataset_dict.json", "dataset_info.json", "dataset_infos.json", "state.json"];
 /// Additional extensions of compressed files.
 const COMPRESSED_EXTENSIONS: [&str; 2] = [".gz", ".zst"];
+/// Maximum number of nested folders `name=value` that are searched.
+const MAX_PARTITION_LEVELS: usize = 8;
 /// Options for patterns: `*` matches neither hidden files nor `/`.
 const MATCH_OPTIONS: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 
 /// Returns the files that a path refers to, sorted by name. The path can be
 /// - a file,
-/// - a folder with a data set, or a folder with such folders,
+/// - a folder with a data set, a folder with such folders, or a partitioned table,
 /// - a pattern such as `data/train-*.parquet`.
 ///
 /// # Errors
@@ -38,11 +40,10 @@ pub fn files(path: &Path) -> Result<Vec<PathBuf>, Error> {
         let folder = Pattern::escape(file.trim_end_matches('/'));
         let files_matching =
             |pattern: &str| matching_files(&format!("{folder}/{pattern}")).map(data_files).unwrap_or_default();
-        let mut found = files_matching("*");
-        if found.is_empty() {
-            found = files_matching("*/*");
-        }
-        return if found.is_empty() { Err(no_rows_error(path, &file)) } else { Ok(found) };
+        let partitioned = (2..=MAX_PARTITION_LEVELS).map(|levels| "*=*/".repeat(levels) + "*");
+        let patterns = ["*", "*/*"].map(str::to_owned).into_iter().chain(partitioned);
+        let found = patterns.map(|pattern| files_matching(&pattern)).find(|found| !found.is_empty());
+        return found.ok_or_else(|| no_rows_error(path, &file));
     }
 
     match path.metadata() {

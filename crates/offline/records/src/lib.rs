@@ -31,6 +31,7 @@
 //! | `table` | converts CSV and TSV files to lines of JSON and back |
 //! | `files` | finds the files of a data set |
 //! | `splits` | tells the splits in a folder apart |
+//! | `partition` | reads the columns in the names of folders |
 //! | `rows` | reads the rows of a file in any supported format |
 //! | `row_start` | finds a row again without reading those before it |
 //! | `parquet` | converts Parquet files to lines and back; requires the feature `parquet` |
@@ -50,6 +51,7 @@ mod lines;
 mod objects;
 #[cfg(feature = "parquet")]
 mod parquet;
+mod partition;
 mod probe;
 mod result_columns;
 mod row;
@@ -65,6 +67,7 @@ pub use self::comparison::{Columns, Comparison};
 pub use self::error::{BadRow, BadRows, Error, RowLocation};
 pub use self::files::{choose, files, is_data};
 pub use self::lines::MAX_LINE_BYTES;
+pub use self::partition::{partition_columns, partitions};
 pub use self::result_columns::{REWARD_NUMBERS, ResultColumn};
 pub use self::row::Row;
 pub use self::row_start::RowStart;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use conversation::{ColumnNames, RUBRIC_FIELD, spelling_of};
+use conversation::{ColumnNames, RUBRIC_FIELD, spelling_of, standard_name};
 use records::{REWARD_NUMBERS, ResultColumn, Row, RowStart, Rows, Writer};
 use serde_json::Value;
 
@@ -33,7 +33,9 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     if !input.files.is_empty() {
         writer = writer.with_cell_types(input.names.clone());
     }
+    let partition_columns = records::partition_columns(&input.files);
     let mut replaced = BTreeSet::new();
+    let mut unscored = BTreeSet::new();
 
     for score_line in Rows::open(scores)? {
         let mut line = score_line??;
@@ -49,7 +51,20 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
             let names = results.iter().map(|(name, _)| *name);
             replaced.extend(names.filter(|name| input_row.json_text(name).is_some()).map(str::to_owned));
             results.extend(name_number_columns(&input_row, input).map(|names| (REWARD_NUMBERS, names.into())));
-            writer.write_line(&input_row.with_columns(&results))?;
+
+            // the file's own column wins, because that one was scored
+            let mut added = Vec::new();
+            let of_folders = partition_columns.get(&*input_row.place().file).into_iter().flatten();
+            for (name, value) in of_folders.filter(|(name, _)| input_row.find_column(name).is_none()) {
+                if results.iter().any(|(result, _)| result == name) {
+                    replaced.insert(name.clone());
+                } else {
+                    unscored.extend(standard_name(name).map(|_| name.as_str()));
+                    added.push((name.as_str(), value.clone()));
+                }
+            }
+            added.extend(results);
+            writer.write_line(&input_row.with_columns(&added))?;
         } else {
             writer.write_line(line.text())?;
         }
@@ -58,6 +73,12 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     if !replaced.is_empty() {
         let replaced = Vec::from_iter(replaced).join(", ");
         tracing::warn!("the results replace these columns of the input: {replaced}; rename them to keep them");
+    }
+    for name in unscored {
+        tracing::warn!(
+            "the column {name} comes from the names of folders, and was not scored: rename it in the output, or the \
+             next command may read it as a part of the conversations"
+        );
     }
     Ok(writer.finish()?)
 }

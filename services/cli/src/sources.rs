@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Error, Result, anyhow};
+use anyhow::{Error, Result, anyhow, bail};
 use checkpoint::HubOptions;
 use records::Rows;
 
@@ -99,6 +99,10 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
         other => Error::new(other),
     })?;
 
+    if name.is_dir() {
+        check_not_delta(name, &files)?;
+    }
+
     let leftovers = Vec::from_iter(files.iter().filter(|file| is_left_by_decontamination(file)));
     if !name.is_dir() || leftovers.iter().all(|file| is_empty_leftover(file)) {
         return Ok(files);
@@ -126,6 +130,17 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
         );
     }
     Ok(files)
+}
+
+/// Refuses a folder that is a Delta table, holds one, or is a partition of one. Only its log tells which rows exist.
+fn check_not_delta(folder: &Path, files: &[PathBuf]) -> Result<()> {
+    let tables = files.iter().filter_map(|file| file.ancestors().nth(1 + records::partitions(file).count()));
+    let Some(table) = tables.chain([folder]).find(|table| table.join("_delta_log").is_dir()) else { return Ok(()) };
+    bail!(
+        "{0} is a Delta table, whose files also hold deleted rows: write its current rows as Parquet, as in `python3 -c \
+         \"import deltalake; deltalake.DeltaTable('{0}').to_pandas().to_parquet('rows.parquet')\"`",
+        table.display()
+    )
 }
 
 /// True for the files beside the clean rows of `assay decontaminate`.

@@ -153,3 +153,18 @@ fn partition_columns_change_no_score_and_reach_rows_that_an_interrupted_run_has_
     let found = work.rows("out.jsonl").into_iter().map(|row| json!([row["system"], row["prompt"], row["scores"]]));
     assert_eq!(Vec::from_iter(found), vec![json!(["terse", sample()["prompt"], plain[0]["scores"]]); 2]);
 }
+
+#[test]
+fn a_delta_table_is_refused_unless_its_files_are_named() {
+    let work = with_pair_files(&["lake/flat/0.jsonl", "deep/a=1/b=2/0.jsonl"]);
+    for table in ["lake/flat", "deep"] {
+        write_rows(&work, &format!("{table}/_delta_log/0.json"), [json!({"add": {}})]);
+    }
+
+    for (input, table) in [("lake/flat", "lake/flat"), ("lake", "lake/flat"), ("deep", "deep"), ("deep/a=1", "deep")] {
+        work.check(&format!("score model --input {input}"), 2, &format!("{table} is a Delta table"));
+    }
+    write_recipe(&work, "lake/flat", "");
+    work.check("curate recipe.toml --data . --output out", 2, "is a Delta table");
+    work.run("score model --input lake/flat/*.jsonl");
+}

@@ -16,3 +16,4 @@ mod rows;
 mod switching;
 mod template_fit;
 mod trainers;
+mod turn_lists;

@@ -154,6 +154,7 @@ impl PairReader {
 
     fn pairs(&self, row: &Row) -> Result<Option<PreferencePair>, BadRow> {
         let comparison = Comparison::from_row(row, &Columns::default())?;
+        records::check_prompt(row, &comparison, &Columns::default())?;
         let guesses = comparison.guesses();
         let Comparison { prompt, responses, chosen, variables, unread, .. } = comparison;
         unread.warn_once();

@@ -3,7 +3,7 @@
 //! Parsing never fails. An unreadable row has one invalid conversation, so that the output still has a line for it.
 
 use conversation::{Conversations, ItemErrorKind, RowReader};
-use records::{Row, RowLocation, Unparsed};
+use records::{Row, RowLocation, Unparsed, read_conversations};
 use serde_json::value::RawValue;
 
 use crate::row::JobRow;
@@ -23,7 +23,7 @@ pub struct InputRow {
 pub fn parse_row(row: Unparsed, reader: &RowReader) -> JobRow<InputRow> {
     let tag = InputRow { place: row.place().clone(), id: None, bytes: row.bytes() };
     match row.parse() {
-        Ok(row) => JobRow::new(InputRow { id: raw_id(&row), ..tag }, reader.read_and_log(&row), Some(row)),
+        Ok(row) => JobRow::new(InputRow { id: raw_id(&row), ..tag }, read_conversations(&row, reader), Some(row)),
         Err(bad_row) => {
             let failure = ItemErrorKind::Row(bad_row.problem).into();
             JobRow::new(tag, Conversations::new(vec![Some(failure)], Vec::new()), None)

@@ -38,6 +38,7 @@
 //! | `row` | one row: its columns and its text |
 //! | `result_columns` | the columns that `assay score` writes |
 //! | `comparison` | reads conversations and comparisons from a row |
+//! | `turn_list` | refuses a prompt that is a JSON list of turns |
 //! | `spool` | keeps rows on disk, to read them again in any order |
 //! | `writer` | writes files of rows atomically |
 
@@ -60,6 +61,7 @@ mod rows;
 mod splits;
 mod spool;
 mod table;
+mod turn_list;
 mod utf16;
 mod writer;
 
@@ -75,4 +77,5 @@ pub use self::rows::{Rows, Unparsed, sha256};
 pub use self::splits::split_patterns;
 pub use self::spool::RowSpool;
 pub use self::table::read_as_cells;
+pub use self::turn_list::{check_prompt, read_conversations};
 pub use self::writer::{Writer, is_table_name};

@@ -93,7 +93,7 @@ impl TokenReader {
             Ok(row) => row,
             Err(bad_row) => return vec![ConversationTokens::failed(bad_row.problem)],
         };
-        let Conversations { failures, inputs, rubric, unread, .. } = self.rows.read_and_log(&row);
+        let Conversations { failures, inputs, rubric, unread, .. } = records::read_conversations(&row, &self.rows);
         if let ([Some(error)], []) = (&failures[..], &inputs[..]) {
             return vec![ConversationTokens::failed(error.to_string())];
         }

@@ -44,7 +44,12 @@ pub(super) fn map_pairs<T: Send>(
     map: impl Fn(&Row, &Comparison) -> Result<T, BadRow> + Sync,
     mut consume: impl FnMut(T) -> Result<()> + Send,
 ) -> Result<BadRows> {
-    let map_row = |row: Unparsed| row.parse().and_then(|row| map(&row, &Comparison::pair_from_row(&row, columns)?));
+    let map_row = |row: Unparsed| {
+        let row = row.parse()?;
+        let pair = Comparison::pair_from_row(&row, columns)?;
+        records::check_prompt(&row, &pair, columns)?;
+        map(&row, &pair)
+    };
     let mut has_pairs = false;
     let mut bad_rows = BadRows::default();
     for file in files {

@@ -85,7 +85,7 @@ pub static BENCHMARKS: [Benchmark; 8] = [
     rmb::DEFINITION,
     ppe::DEFINITION,
     rewardmath::DEFINITION,
-    Benchmark { name: "pairs", title: "Pairs", ..DEFAULTS },
+    Benchmark { name: "pairs", title: "Pairs", read: read_own_pair, ..DEFAULTS },
 ];
 
 /// A benchmark for comparisons of any origin. Most other benchmarks take their defaults from it.
@@ -129,6 +129,13 @@ fn read_comparison(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, 
     let subset: String = row.get("subset")?.unwrap_or_default();
     let id: Value = row.get("id")?.unwrap_or_default();
     Ok(vec![ComparisonItem::new(row, id, subset, Comparison::from_row(row, columns)?)])
+}
+
+/// Reads a row in the same way, and checks its prompt. Those of published benchmarks are known to be texts.
+fn read_own_pair(row: &Row, columns: &Columns) -> Result<Vec<ComparisonItem>, BadRow> {
+    let items = read_comparison(row, columns)?;
+    items.iter().try_for_each(|item| records::check_prompt(row, &item.comparison, columns))?;
+    Ok(items)
 }
 
 /// Reads a row in the same way, but requires `subset`.

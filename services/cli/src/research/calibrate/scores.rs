@@ -190,6 +190,7 @@ fn read_rows(files: Vec<PathBuf>, names: ColumnNames) -> impl Iterator<Item = Re
 /// Reads the preference in a row. A column that cannot be read must not pass for one that the pairs lack.
 fn read_pair(row: &Row, columns: &Columns, parts: &[RewardPart]) -> Result<Comparison, BadRow> {
     let pair = Comparison::from_row(row, columns)?;
+    records::check_prompt(row, &pair, columns)?;
     for name in parts.iter().filter_map(|part| part.source.column()) {
         let cell = find_column_in_any_case(row.text().as_bytes(), name);
         check_readable(&read_numbers(cell.as_ref(), pair.responses.len()), name)

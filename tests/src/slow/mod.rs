@@ -9,6 +9,7 @@ mod exports;
 mod fit;
 #[cfg(target_os = "linux")]
 mod memory;
+mod output_locks;
 #[cfg(target_os = "linux")]
 mod page;
 mod random_labels;

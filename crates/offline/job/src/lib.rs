@@ -15,6 +15,7 @@
 //! | `scoring` | the job: sends items, and collects the results of each row |
 //! | `sample` | notices rows of the status page that were scored with other options |
 //! | `store` | a file of results with a header, which a later run can continue |
+//! | `output_lock` | keeps other runs away from a file or a folder |
 //! | `resume` | compares the header of a run with a stored one |
 //! | `score_file` | the format of `assay score`, and the manifest of a finished file |
 //! | `stats` | counts and times of a job |
@@ -24,6 +25,7 @@ mod error;
 mod input;
 mod items;
 mod lowest;
+mod output_lock;
 mod part;
 mod resume;
 mod row;
@@ -37,6 +39,7 @@ pub use self::columns::ItemColumns;
 pub use self::error::{Error, Result};
 pub use self::input::{InputRow, parse_row};
 pub use self::items::to_items;
+pub use self::output_lock::OutputLock;
 pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint, warn_of_mixed_readers};
 pub use self::row::{JobRow, ScoreOutcome, ScoredRow, part_scores};

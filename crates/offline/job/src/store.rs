@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::error::Error;
+
 /// A file of results that grows line by line.
 #[derive(Debug)]
 pub struct ResultStore {
@@ -23,6 +25,9 @@ pub struct ResultStore {
     /// Escapes the control characters in a line; `None` unless the file is a terminal.
     escape: Option<fn(&str) -> String>,
 }
+
+/// Maximum number of attempts to lock a file that other runs remove.
+const MAX_LOCK_ATTEMPTS: usize = 3;
 
 // === impl ResultStore ===
 
@@ -72,6 +77,20 @@ impl ResultStore {
     #[must_use]
     pub fn try_lock(&self) -> bool {
         !matches!(self.writer.get_ref().try_lock(), Err(TryLockError::WouldBlock))
+    }
+
+    /// Locks the file that has the store's path now. Until then, another run may remove it, and a third create it again.
+    /// An error names `output`.
+    pub(crate) fn lock(&mut self, output: &Path) -> Result<(), Error> {
+        for _ in 0..MAX_LOCK_ATTEMPTS {
+            if self.try_lock() && !self.is_removed() {
+                return Ok(());
+            }
+            if self.is_removed() {
+                *self = Self::open(&self.path).map_err(Error::writing(output))?;
+            }
+        }
+        Err(Error::Locked(output.to_owned()))
     }
 
     /// Returns true if the file was removed since it was opened. Another one may have its path by now.

@@ -61,9 +61,6 @@ pub struct ScoreFile {
     pub findings: Findings,
 }
 
-/// Maximum number of attempts to lock a file that other runs remove.
-const MAX_LOCK_ATTEMPTS: usize = 3;
-
 // === impl ScoreFile ===
 
 impl ScoreFile {
@@ -121,7 +118,8 @@ impl ScoreFile {
     /// # Errors
     /// If another run is writing the file, or an interrupted run has another header or damaged lines.
     pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
-        self.lock()?;
+        let path = self.store.path().to_owned();
+        self.store.lock(&path)?;
 
         let Some(header) = header else {
             self.store.clear()?;
@@ -152,20 +150,6 @@ impl ScoreFile {
     fn write_sidecar(&self, header: ScoreHeader) -> Result<()> {
         let header = ScoreHeader { readers: self.readers.clone(), ..header };
         self.store.write_sidecar(&header).map_err(Error::writing(&self.store.sidecar_path()))
-    }
-
-    /// Locks the file that has the store's path now. Until then, another run may remove it, and a third create it again.
-    fn lock(&mut self) -> Result<()> {
-        for _ in 0..MAX_LOCK_ATTEMPTS {
-            if self.store.try_lock() && !self.store.is_removed() {
-                return Ok(());
-            }
-            if self.store.is_removed() {
-                let path = self.store.path();
-                self.store = ResultStore::open(path).map_err(Error::writing(path))?;
-            }
-        }
-        Err(Error::Locked(self.store.path().to_owned()))
     }
 
     fn resume(&mut self) -> Result<()> {

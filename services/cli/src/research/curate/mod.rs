@@ -7,12 +7,13 @@ mod manifest;
 mod scores;
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::{fs, mem};
 
 use anyhow::{Context as _, Result, anyhow};
 use curate::Recipe;
+use job::OutputLock;
 
 use self::args::Curate as Args;
 use self::dataset::Dataset;
@@ -25,7 +26,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let mut recipe = load_recipe(args)?;
     let input_files = resolve_files(&mut recipe, args)?;
     check_inputs_outside(input_files.values(), &args.output)?;
-    fs::create_dir_all(&args.output).with_context(|| format!("cannot write {}", args.output.display()))?;
+    let _lock = OutputLock::folder(&args.output)?;
 
     let mut manifest =
         Manifest { recipe: records::sha256(&args.recipe)?, without: args.without.clone(), ..Manifest::default() };

@@ -33,6 +33,8 @@ pub(crate) struct ColumnTypes {
     pub(crate) fields: Vec<(String, ColumnType)>,
     /// True if objects have null fields, different fields, or fields in a different order.
     is_varied: bool,
+    /// True if some objects lack a field that others have.
+    is_sparse: bool,
 }
 
 /// Maximum number of fields of an object. If there are more, the keys are data.
@@ -70,9 +72,11 @@ impl ColumnTypes {
         let other_names = others.fields.iter().map(|(name, _)| name);
         self.is_varied |= others.is_varied || !names.eq(other_names);
 
+        let fewest_fields = self.fields.len().min(others.fields.len());
         for (name, column_type) in others.fields {
             self.add(name, column_type);
         }
+        self.is_sparse |= others.is_sparse || self.fields.len() > fewest_fields;
     }
 
     /// Returns the columns as they are written. It is called after all rows were added.
@@ -83,7 +87,7 @@ impl ColumnTypes {
             _ => column_type.written_type(names.holds_variables(name)),
         };
         let fields = self.fields.iter().map(|(name, column_type)| (name.clone(), written_type(name, column_type)));
-        Self { fields: fields.collect(), is_varied: self.is_varied }
+        Self { fields: fields.collect(), ..*self }
     }
 }
 
@@ -127,14 +131,20 @@ impl ColumnType {
             Self::Number | Self::Texts => Self::Json,
             Self::List(element) => Self::List(Box::new(element.written_type(in_message))),
             // Parquet has no struct without fields
-            Self::Struct(ColumnTypes { fields, is_varied }) if fields.is_empty() || in_message && *is_varied => {
-                Self::Json
-            }
-            Self::Struct(ColumnTypes { fields, is_varied }) => {
-                let in_message = in_message || fields.iter().any(|(name, _)| name == "role");
-                let fields =
-                    fields.iter().map(|(name, column_type)| (name.clone(), column_type.written_type(in_message)));
-                Self::Struct(ColumnTypes { fields: fields.collect(), is_varied: *is_varied })
+            Self::Struct(object) if object.fields.is_empty() || in_message && object.is_varied => Self::Json,
+            Self::Struct(object) => {
+                let is_message = object.fields.iter().any(|(name, _)| name == "role");
+                // a struct would give plain messages `tool_calls: None`, which templates take for a call
+                if is_message && object.is_sparse {
+                    return Self::Json;
+                }
+
+                let in_message = in_message || is_message;
+                let fields = object
+                    .fields
+                    .iter()
+                    .map(|(name, column_type)| (name.clone(), column_type.written_type(in_message)));
+                Self::Struct(ColumnTypes { fields: fields.collect(), ..*object })
             }
             other => other.clone(),
         }
@@ -229,10 +239,26 @@ mod tests {
 
         let turns = joined(&[r#"[{"role": "a", "content": null}]"#, r#"[{"content": "b", "role": "a", "name": "c"}]"#]);
         let fields = ["role", "content", "name"].map(|name| (name.to_owned(), ColumnType::Text));
-        assert_eq!(turns, list(ColumnType::Struct(ColumnTypes { fields: fields.to_vec(), is_varied: true })));
+        assert_eq!(
+            turns,
+            list(ColumnType::Struct(ColumnTypes { fields: fields.to_vec(), is_varied: true, is_sparse: true }))
+        );
 
         let keys = |from: usize| (from..from + 200).map(|key| format!("\"{key}\": 1")).collect::<Vec<_>>().join(",");
         assert_eq!(joined(&[&format!("{{{}}}", keys(0)), &format!("{{{}}}", keys(200))]), ColumnType::Json);
+    }
+
+    #[test]
+    fn messages_are_written_as_json_only_if_their_fields_differ() {
+        let plain = r#"{"role": "user", "content": "a"}"#;
+        for (other, is_json) in [
+            (r#"{"content": null, "role": "user"}"#, false),
+            (r#"{"role": "tool", "content": "a", "name": "b"}"#, true),
+            (r#"{"role": "assistant", "tool_calls": []}"#, true),
+            (r#"{"role": "assistant"}"#, true),
+        ] {
+            assert_eq!(joined(&[plain, other, plain]).written_type(false) == ColumnType::Json, is_json, "{other}");
+        }
     }
 
     #[test]

@@ -40,6 +40,27 @@ fn ties_equal_responses_and_missing_scores_give_no_pair() {
 }
 
 #[test]
+fn positions_lead_back_to_the_responses_in_any_row() {
+    let folder = Workdir::with_rows([
+        json!({"prompt": "p", "responses": ["a"], "scores": [null]}),
+        json!({"prompt": "q", "responses": [7, "b", "c"], "scores": [null, 2, 3], "row_index": "mine"}),
+        json!({"prompt": "r", "responses": ["d"], "scores": [null]}),
+    ]);
+    folder.write("more.jsonl", &jsonl([json!({"prompt": "q", "responses": ["e", "f"], "scores": [2, 1]})]));
+    let position =
+        |row: &Value, side: &str| json!([row[format!("row_index{side}")], row[format!("response_index{side}")]]);
+
+    folder.run("select best rows.jsonl more.jsonl --unchecked --output best.jsonl");
+    let best = &folder.rows("best.jsonl")[0];
+    assert_eq!(position(best, ""), json!([1, 2]));
+    assert_eq!(best["original_row_index"], "mine");
+
+    folder.run("select pairs rows.jsonl more.jsonl --unchecked --output pairs.jsonl");
+    let pair = &folder.rows("pairs.jsonl")[0];
+    assert_eq!([position(pair, "_chosen"), position(pair, "_rejected")], [json!([1, 2]), json!([3, 1])]);
+}
+
+#[test]
 fn ties_across_the_samplings_of_a_prompt_are_a_warning_whose_advice_works() {
     let sample = |group: usize, wrong: &str| {
         let options = json!({"policy_format": "auto"});
@@ -262,7 +283,7 @@ fn ids_and_other_columns_are_kept_in_all_formats() {
             "id": "-5",
             "prompt": [{"role": "system", "content": "s"}, {"role": "user", "content": "q"}],
             "completion": [{"role": "assistant", "content": "a"}],
-            "score": folder.rows("scored.jsonl")[0]["scores"][0],
+            "score": folder.rows("scored.jsonl")[0]["scores"][0], "row_index": 0, "response_index": 0,
             "answer": "=4", "steps": ["add"], "tags": {"a": 1}, "original_score": "high", "original_text": "t"
         });
         assert_eq!(folder.rows("best.jsonl"), [expected], "{format}");
@@ -309,7 +330,7 @@ fn results_are_found_as_other_programs_save_them() {
         let expected = json!({
             "prompt": [{"role": "user", "content": "q"}],
             "completion": [{"role": "assistant", "content": "=a"}],
-            "score": 1.5
+            "score": 1.5, "row_index": 0, "response_index": u8::from(text.contains("scores_2"))
         });
         assert_eq!(folder.rows("best.jsonl"), [expected], "{text}");
     }

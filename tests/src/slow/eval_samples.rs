@@ -42,7 +42,7 @@ fn all_forms_of_rows_and_all_sources_of_scores_give_the_accuracy_of_select() {
 
     work.run("select best local/scored.jsonl --output best.jsonl");
     let is_right = |row: &&Value| {
-        let index = row["completion"][0]["content"].as_str().unwrap().matches("So.").count();
+        let index = usize::try_from(row["response_index"].as_u64().unwrap()).unwrap();
         row["correct"][index] == true
     };
     assert_eq!(curve[2]["accuracy"], work.rows("best.jsonl").iter().filter(is_right).count() as f64 / 6.0);

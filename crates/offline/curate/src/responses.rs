@@ -15,6 +15,8 @@ use crate::ranking::{GroupKey, best_and_worst};
 /// The responses of a row, as they were scored.
 #[derive(Debug)]
 pub struct RowResponses {
+    /// The position of the row in the input, counted from 0.
+    pub row_index: usize,
     reading: ScoredReading,
     results: Vec<StoredResult>,
     is_pair: bool,
@@ -71,6 +73,10 @@ pub enum NoSelection {
 const ID: &str = "id";
 /// The prefix for a kept column whose name has a meaning.
 const KEPT_PREFIX: &str = "original_";
+/// The columns with the position of a response's row in the input, and with its position in that row.
+const BEST_POSITION: [&str; 2] = ["row_index", "response_index"];
+const CHOSEN_POSITION: [&str; 2] = ["row_index_chosen", "response_index_chosen"];
+const REJECTED_POSITION: [&str; 2] = ["row_index_rejected", "response_index_rejected"];
 
 // === impl RowResponses ===
 
@@ -112,6 +118,7 @@ impl RowResponses {
         }
 
         Ok(Self {
+            row_index: 0,
             reading,
             results: results.to_vec(),
             is_pair: results.len() == 2 && !Conversations::are_unranked(row, names),
@@ -131,7 +138,8 @@ impl RowResponses {
             }
 
             let mut output_name = name.to_owned();
-            if is_reserved || TRAINING_COLUMNS.contains(&name) {
+            let is_position = [BEST_POSITION, CHOSEN_POSITION, REJECTED_POSITION].as_flattened().contains(&name);
+            if is_reserved || is_position || TRAINING_COLUMNS.contains(&name) {
                 while row.columns().any(|column| column == output_name) {
                     output_name.insert_str(0, KEPT_PREFIX);
                 }
@@ -206,7 +214,7 @@ impl ScoredResponse<'_> {
         let length = prompt_length(&self.messages, &self.messages, group_prompt.unwrap_or(&self.row.prompt));
         let (prompt, completion) = self.messages.split_at(length.unwrap_or(self.messages.len() - 1));
         let selected = [("prompt", to_json(prompt)), ("completion", to_json(completion)), ("score", self.score.into())];
-        self.line(&selected, |column| json!(self.number(column)))
+        self.line(&[&selected[..], &self.position(BEST_POSITION)].concat(), |column| json!(self.number(column)))
     }
 
     /// Returns a line in TRL's conversational preference format, in which this response is chosen.
@@ -227,7 +235,12 @@ impl ScoredResponse<'_> {
             ("score_chosen", self.score.into()),
             ("score_rejected", rejected.score.into()),
         ];
+        let selected = [&selected[..], &self.position(CHOSEN_POSITION), &rejected.position(REJECTED_POSITION)].concat();
         Ok(self.line(&selected, |column| json!([self.number(column), rejected.number(column)])))
+    }
+
+    fn position(&self, [row, response]: [&'static str; 2]) -> [(&'static str, Value); 2] {
+        [(row, self.row.row_index.into()), (response, self.index.into())]
     }
 
     fn number(&self, column: &str) -> Option<f64> {

@@ -21,11 +21,14 @@ use crate::args::{PolicyArg, parse_column};
 /// columns are kept; a pair keeps the columns of its chosen response. A column whose name has a
 /// meaning in the new row, such as score, margin or text, gets the prefix original_.
 ///
+/// row_index is the position of a response's row in the input, and response_index is its position in
+/// that row. Both count from 0. A pair has them with the endings _chosen and _rejected.
+///
 /// The column reward_numbers names, with commas, those that have a number for each response. These
 /// numbers follow their responses. `assay score` writes it if the reward reads such columns.
 ///
-/// A response takes 40 bytes of memory. The folder of --output needs room for a temporary,
-/// uncompressed copy of the rows.
+/// A response takes 40 bytes of memory, and a row 8. The folder of --output needs room for a
+/// temporary, uncompressed copy of the rows.
 ///
 /// The exit status is 0 if all rows could be read, 1 if some could not, and 2 if nothing was written.
 #[derive(Debug, Clone, clap::Args)]

@@ -18,6 +18,8 @@ pub(super) struct RowStore<'a> {
     spool: RowSpool,
     /// Each source, after the position at which its rows end.
     sources: Vec<(u64, Source<'a>)>,
+    /// For each row of the input, the end of the spool before it. A row that is not kept has that of the next one.
+    row_starts: Vec<u64>,
     /// The last row that was returned, because it often has the next response too.
     last_row: Option<(u64, Arc<RowResponses>)>,
 }
@@ -31,7 +33,7 @@ impl<'a> RowStore<'a> {
     /// Creates a store in the folder of a file. The system's folder for temporary files is often small, or in memory.
     pub(super) fn beside(output: &Path) -> Result<Self> {
         let file = tempfile::tempfile_in(path::absolute(output)?.with_file_name("")).context(SPOOL_ERROR)?;
-        Ok(Self { spool: RowSpool::new(file), sources: Vec::new(), last_row: None })
+        Ok(Self { spool: RowSpool::new(file), sources: Vec::new(), row_starts: Vec::new(), last_row: None })
     }
 
     /// Reads a file, and adds its responses to `candidates`.
@@ -62,6 +64,7 @@ impl<'a> RowStore<'a> {
         };
         let keep = |(found, counts): (ExaminedRow, RowCounts)| {
             summary.add_row(counts);
+            self.row_starts.push(self.spool.end());
             match found? {
                 Ok((found, _)) if found.is_empty() => {}
                 Ok((found, row)) => {
@@ -96,7 +99,9 @@ impl<'a> RowStore<'a> {
 
         let (_, source) = &self.sources[self.sources.partition_point(|(end, _)| *end <= candidate.row)];
         let row = self.spool.read(candidate.row, Arc::clone(&source.scored.name)).context(SPOOL_ERROR)?;
-        let responses = Arc::new(source.responses(&row)?);
+        let mut responses = source.responses(&row)?;
+        responses.row_index = self.row_starts.partition_point(|start| *start <= candidate.row) - 1;
+        let responses = Arc::new(responses);
         self.last_row = Some((candidate.row, Arc::clone(&responses)));
         Ok(responses)
     }

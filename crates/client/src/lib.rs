@@ -38,6 +38,7 @@
 //! | `connector` | finds a gateway, and gives up after a time |
 //! | `probe` | asks gateways if they can score, and why calls wait |
 //! | `connection` | a connection: models, status, single requests |
+//! | `generation` | the identity of a generation that is loaded but not served |
 //! | `exchange` | items to a gateway and answers from it, without retries |
 //! | `answer` | types of items and results |
 
@@ -46,6 +47,7 @@ mod connection;
 mod connector;
 mod error;
 mod exchange;
+mod generation;
 mod probe;
 mod scores;
 mod window;
@@ -61,6 +63,7 @@ pub use self::connection::{Endpoint, Endpoints, GatewayConnection, RequestParams
 use self::connector::Connector;
 pub use self::error::{Error, field_problem, retry_after, status_text};
 pub use self::exchange::{Exchange, Reply};
+use self::generation::LoadedGeneration;
 pub use self::scores::Scores;
 
 /// Options for scoring.
@@ -161,6 +164,21 @@ impl Client {
         let reward_options = connector.adopt_defaults(&gateway.model)?;
 
         Ok(Self { options, reward_options, connector, gateway })
+    }
+
+    /// Makes [`model`](Self::model) and [`reward_identity`](Self::reward_identity) describe the generation that the
+    /// options name, and not the served one.
+    ///
+    /// # Errors
+    /// If the generation is not loaded, or the API key may not manage the model.
+    pub async fn describe_generation(&mut self) -> Result<(), Error> {
+        let connector::ConnectedGateway { connection, model, .. } = &mut self.gateway;
+        let refused = |status| Error::Refused { endpoint: connection.name.clone(), status: Box::new(status) };
+
+        let generation =
+            LoadedGeneration::find(connection, self.connector.terms(), &model.name).await.map_err(refused)?;
+        *model = generation.describe(model).await.map_err(refused)?;
+        Ok(())
     }
 
     /// Returns the model, as described by the connected gateway.

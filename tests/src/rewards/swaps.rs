@@ -305,3 +305,78 @@ fn a_promotion_without_etcd_says_that_a_restart_undoes_it() {
     lab.work.check("models load ./second --promote", 0, "a restart undoes the promotion");
     assert!(!lab.work.run("models rollback").contains("restart"));
 }
+
+#[test]
+fn a_loaded_generation_is_scored_and_recorded_as_after_its_promotion() {
+    for reward in [MODEL, ADAPTER, PARTS, ONE_BASE, CHECKED] {
+        let mut lab = Lab::new();
+        let _server = lab.serve(reward, "");
+        lab.work.run("models load ./second");
+        let record = |flags: &str| {
+            let scores = lab.results(flags, "out.jsonl")["scores"].take();
+            let manifest = lab.work.manifest("out.jsonl");
+            assert!(manifest["fingerprint"].is_string() && manifest["reward"].is_object(), "{manifest}");
+            json!([scores, manifest["fingerprint"], manifest["reward"]])
+        };
+
+        let served = record("");
+        let loaded = record("--generation 2");
+        assert!((0..3).all(|field| loaded[field] != served[field]), "{loaded} {served}");
+        assert_eq!(record("--generation 1"), served, "{reward}");
+
+        lab.work.run("models promote 2");
+        assert_eq!(record(""), loaded, "{reward}");
+        assert_eq!(record("--generation 1"), served, "{reward}");
+    }
+}
+
+#[test]
+fn a_loaded_generation_of_a_judge_has_the_digest_of_its_promotion() {
+    let mut work = Workdir::with_plain_pairs();
+    let retrained = ModelFolder::copy_golden("language-model").flip_unsampled_bit();
+    let server = work.serve("--model judge --judge pairwise");
+    work.url = Some(server.url());
+    work.run(&format!("models load {}", retrained.path_str()));
+    let record = |flags: &str| {
+        // the random model may give no verdict
+        let (status, log) = work.output(&format!("score --input rows.jsonl --output out.jsonl {flags}"));
+        assert!(matches!(status, Some(0 | 1)), "{log}");
+        let manifest = work.manifest("out.jsonl");
+        json!([manifest["fingerprint"], manifest["reward"]])
+    };
+
+    let loaded = record("--generation 2");
+    assert_ne!(loaded, record(""));
+    work.run("models promote 2");
+    assert_eq!(loaded, record(""));
+}
+
+#[test]
+fn reports_name_a_loaded_generation_and_no_job_continues_with_another() {
+    let mut lab = Lab::new();
+    let _server = lab.serve(MODEL, "");
+    let work = &lab.work;
+    work.write("pairs.jsonl", &jsonl([json!({ "prompt": "12 - 4?", "chosen": "It is 8.", "rejected": "Sixteen" })]));
+    work.check("eval pairs pairs.jsonl --generation 2", 2, "generation 2 of base is not loaded");
+    work.check("score ./base --threads 1 --input rows.jsonl --generation 2", 2, "--endpoint");
+    work.run("models load ./second");
+
+    work.run("score --input rows.jsonl --generation 2 --output out.jsonl");
+    fs::rename(work.path(".out.jsonl.done"), work.path("out.jsonl.run")).unwrap();
+    work.check("score --input rows.jsonl --output out.jsonl", 2, "fingerprint");
+    work.run("score --input rows.jsonl --generation 2 --output out.jsonl");
+
+    for (benchmark, input) in [("pairs", "pairs.jsonl"), ("samples", "rows.jsonl --label right")] {
+        work.check(
+            &format!("eval {benchmark} {input} --generation 2 --output {benchmark}"),
+            0,
+            "helpful (generation 2)",
+        );
+    }
+    work.check("eval pairs pairs.jsonl --output pairs", 2, "choose another --output");
+
+    let digest = work.manifest("out.jsonl")["reward"]["digest"].take();
+    for report in ["pairs/report.html", "samples/report.html"] {
+        assert!(fs::read_to_string(work.path(report)).unwrap().contains(digest.as_str().unwrap()), "{report}");
+    }
+}

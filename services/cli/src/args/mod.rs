@@ -26,7 +26,7 @@ pub(crate) use self::policy::PolicyArg;
 pub(crate) use self::replicas::ReplicaArgs;
 pub(crate) use self::reward::{REWARD_FLAG, RewardArg};
 pub(crate) use self::rubric::RubricArgs;
-pub(crate) use self::scoring::ScoringArgs;
+pub(crate) use self::scoring::{GenerationArg, ScoringArgs};
 pub(crate) use self::shorthand::{MODEL_ARGUMENT, add_model_argument, has_flag, parse_words};
 pub(crate) use self::typed::{TypedFlags, flag_ids};
 pub(crate) use self::values::{parse_column, parse_duration, parse_tenant};

@@ -1,6 +1,6 @@
 //! Flags that select the source of scores: a model in this process, or a gateway.
 
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -97,6 +97,30 @@ pub(crate) struct RemoteArgs {
 
     #[command(flatten)]
     tls: TlsArgs,
+}
+
+/// The flag of `assay score` and `assay eval` for weights that are not served.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub(crate) struct GenerationArg {
+    /// Generation of the weights to score with, as from `assay models load` [default: the served one]
+    ///
+    /// With API keys, this needs a key that was created with --manages-models.
+    #[arg(long, value_name = "N", requires = "endpoint", conflicts_with = "mixed_versions")]
+    #[arg(help_heading = "Scores from a gateway")]
+    pub(crate) generation: Option<NonZeroU64>,
+}
+
+// === impl GenerationArg ===
+
+impl GenerationArg {
+    /// Returns the name of a model in reports.
+    #[cfg(feature = "research")]
+    pub(crate) fn report_name(self, model: String) -> String {
+        match self.generation {
+            Some(generation) => format!("{model} (generation {generation})"),
+            None => model,
+        }
+    }
 }
 
 // === impl ScoringArgs ===

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::builder::ArgPredicate;
 use job::InputPart;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, parse_column};
+use crate::args::{GenerationArg, REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, parse_column};
 use crate::settings::OutputKind;
 
 /// Score conversations from JSON Lines, JSON, CSV or Parquet
@@ -115,4 +115,7 @@ pub(crate) struct Score {
 
     #[command(flatten)]
     pub(crate) scoring: ScoringArgs,
+
+    #[command(flatten)]
+    pub(crate) generation: GenerationArg,
 }

@@ -16,7 +16,7 @@ use shard::StepCounters;
 
 use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{LocalCluster, LocalPlan};
-use crate::args::{LimitArgs, ScoringArgs};
+use crate::args::{GenerationArg, LimitArgs, ScoringArgs};
 use crate::connection::TOO_LONG_HINT;
 use crate::settings::ServedSettings;
 
@@ -109,6 +109,16 @@ impl ConnectionPlan {
         self
     }
 
+    /// Scores with the generation that the flag names.
+    pub(crate) fn with_generation(mut self, flag: GenerationArg) -> Result<Self> {
+        if let Some(generation) = flag.generation {
+            // clap does not require --endpoint beside a flag that conflicts with it
+            ensure!(matches!(self.source, PlannedSource::Remote(_)), "--generation needs --endpoint");
+            self.options.request_options.generation = generation.get();
+        }
+        Ok(self)
+    }
+
     /// Normalizes scores if `normalize` is true, and reads scores after each `step_token`.
     pub(super) fn with_options(mut self, normalize: bool, step_token: Option<&str>) -> Self {
         self.options.request_options.normalize = normalize;
@@ -162,7 +172,10 @@ impl ConnectionPlan {
         };
 
         let options = self.options.request_options.clone();
-        let client = Client::connect(endpoints.clone(), self.options).await.map_err(explain_client_error)?;
+        let mut client = Client::connect(endpoints.clone(), self.options).await.map_err(explain_client_error)?;
+        if options.generation > 0 {
+            client.describe_generation().await.map_err(explain_client_error)?;
+        }
         // a gateway in this process has logged them
         if matches!(connection, ScoreConnection::Remote) {
             client.model().warnings.iter().for_each(|warning| tracing::warn!("{warning}"));

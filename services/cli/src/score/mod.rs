@@ -62,7 +62,7 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
     let scoring = &args.scoring.with_reward(&args.reward)?;
     let output = args.output_kind.for_judge(!scoring.spec().judges.is_empty())?;
     let spec = scoring.spec().with_output(output.into());
-    let plan = ConnectionPlan::new(scoring, &spec)?.with_long_conversations();
+    let plan = ConnectionPlan::new(scoring, &spec)?.with_generation(args.generation)?.with_long_conversations();
     let plan = plan.with_options(args.normalize, args.step_token.as_deref());
     args.rubric.check(plan.judge(), scoring.limits.messages.rubric_lines)?;
 

@@ -8,7 +8,7 @@ use conversation::RUBRIC_FIELD;
 use evaluate::{BENCHMARKS, Benchmark, PROCESSBENCH, SAMPLES, find_benchmark};
 use records::Columns;
 
-use crate::args::{REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, TypedFlags, flag_ids, parse_column};
+use crate::args::{GenerationArg, REWARD_FLAG, RewardArg, RubricArgs, ScoringArgs, TypedFlags, flag_ids, parse_column};
 use crate::research::pair_columns::{PairColumnArgs, parse_pair_column};
 
 /// Evaluate a reward model on a benchmark, or on your own pairs or samples
@@ -101,6 +101,9 @@ pub(crate) struct Eval {
 
     #[command(flatten)]
     pub(crate) scoring: ScoringArgs,
+
+    #[command(flatten)]
+    pub(crate) generation: GenerationArg,
 }
 
 fn benchmark_names() -> PossibleValuesParser {
@@ -117,7 +120,9 @@ impl Eval {
 
     /// Warns of the flags for scoring, in a mode that only reads scores.
     pub(super) fn warn_of_scoring_flags(&self) {
-        let ids = [flag_ids::<ScoringArgs>(), flag_ids::<RewardArg>(), flag_ids::<RubricArgs>()].concat();
+        let ids =
+            [flag_ids::<ScoringArgs>(), flag_ids::<GenerationArg>(), flag_ids::<RewardArg>(), flag_ids::<RubricArgs>()]
+                .concat();
         self.typed.warn_of_unused(&ids, "the scores are read from files");
     }
 

@@ -32,7 +32,9 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
 
     let steps_file = folder.join("steps.jsonl");
     let stats = score::block_on(async {
-        let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?.for_evaluation();
+        let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?
+            .with_generation(args.generation)?
+            .for_evaluation();
         score::score_files(plan, vec![conversations_file], Vec::new(), &steps_file, &folder.join("stats.json")).await
     })?;
     let (results, unscored) = judge_steps(&files, &steps_file)?;

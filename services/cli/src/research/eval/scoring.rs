@@ -16,7 +16,7 @@ use super::args::Eval;
 use super::data::{BenchmarkData, Survey};
 use super::results::Header;
 use super::store::{ComparisonStore, OpenedStore};
-use crate::args::{RubricArgs, ScoringArgs};
+use crate::args::ScoringArgs;
 use crate::score::{ConnectionPlan, Progress, ScoreConnection, explain_client_error, row_reader};
 
 /// The scores of a benchmark.
@@ -52,8 +52,7 @@ struct ComparisonSink {
 pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) -> Result<BenchmarkScores> {
     let mut store = OpenedStore::open(args.output.as_deref())?;
     let data_files = data.hash_files()?;
-    let ConnectedModel { args: scoring, dtype, client, mut connection } =
-        connect(&args.scoring, &args.rubric, data.benchmark).await?;
+    let ConnectedModel { args: scoring, dtype, client, mut connection } = connect(args, data.benchmark).await?;
 
     let model = client.model();
     args.rubric.check_model(!model.judge.is_empty())?;
@@ -70,7 +69,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         benchmark: data.benchmark.name.to_owned(),
         data: data_files,
         columns: data.selected_columns(),
-        model: hub_name.unwrap_or_else(|| model.name.clone()),
+        model: args.generation.report_name(hub_name.unwrap_or_else(|| model.name.clone())),
         judge: model.judge.clone(),
         rubric: args.rubric.json(),
         rubric_column: args.rubric_column(),
@@ -114,7 +113,8 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
 
 /// Loads the model or connects to it, with the benchmark's limits unless flags set others. A reward file is evaluated
 /// as a trainer gets it.
-async fn connect(args: &ScoringArgs, rubric: &RubricArgs, benchmark: &Benchmark) -> Result<ConnectedModel> {
+async fn connect(eval: &Eval, benchmark: &Benchmark) -> Result<ConnectedModel> {
+    let Eval { scoring: args, rubric, generation, .. } = eval;
     ensure!(!args.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
 
     let mut args = args.clone();
@@ -134,7 +134,7 @@ async fn connect(args: &ScoringArgs, rubric: &RubricArgs, benchmark: &Benchmark)
         args.limits.max_length = args.limits.max_length.or(benchmark.max_length);
     }
 
-    let plan = ConnectionPlan::new(&args, &args.spec())?.for_evaluation();
+    let plan = ConnectionPlan::new(&args, &args.spec())?.with_generation(*generation)?.for_evaluation();
     let plan = if has_file { plan.with_long_conversations() } else { plan };
     rubric.check(plan.judge(), args.limits.messages.rubric_lines)?;
     let dtype = plan.dtype();

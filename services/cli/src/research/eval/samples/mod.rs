@@ -81,10 +81,11 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
 
     let scored = folder.join(SCORED_FILE);
     let model = score::block_on(async {
-        let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?.for_evaluation().with_long_conversations();
+        let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?.with_generation(args.generation)?;
+        let plan = plan.for_evaluation().with_long_conversations();
         score::score_with_input(plan, files, args.sample_columns(), args.rubric.clone(), &scored).await
     })?;
-    Evaluation::of_scores(&model, scored, args)
+    Evaluation::of_scores(&args.generation.report_name(model), scored, args)
 }
 
 fn compare(args: &Eval) -> Result<ExitCode> {

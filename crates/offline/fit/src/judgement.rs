@@ -5,8 +5,7 @@ use std::collections::HashMap;
 
 use serde::Serialize;
 
-use crate::newton::SmoothProblem;
-use crate::pairs::{PreferencePairs, ScaledPairs, add_scaled};
+use crate::pairs::{PreferencePairs, ScaledPairs};
 use crate::{Error, Loss, Objective, optimum};
 
 /// Pairs that are dealt into folds.
@@ -16,14 +15,6 @@ pub struct CrossValidation<'a> {
     /// The fold of each prompt.
     fold_of: HashMap<u64, usize>,
     on_fit: &'a dyn Fn(&Objective),
-}
-
-/// A fold, with the head that was fitted to the others.
-struct Fold<'a> {
-    training: &'a ScaledPairs<'a>,
-    /// The head, for the scaled features of `training`.
-    head: Vec<f64>,
-    held_out: &'a [usize],
 }
 
 /// The results of cross-validation.
@@ -48,8 +39,6 @@ pub struct Judgement {
     pub longer_wins: Proportion,
     /// The differences of the rewards, chosen minus rejected.
     pub differences: Histogram,
-    /// The uncertainty of these differences; `None` for losses that are not likelihoods.
-    pub uncertainty: Option<Uncertainty>,
 }
 
 /// A share of the pairs.
@@ -70,22 +59,9 @@ pub struct Histogram {
     pub counts: [usize; BINS],
 }
 
-/// The uncertainty of reward differences, by Laplace's approximation.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
-pub struct Uncertainty {
-    /// The number of pairs that it was estimated from.
-    pub pairs: usize,
-    /// The mean standard deviation of a difference.
-    pub deviation: f64,
-    /// The share of these pairs whose difference is within two standard deviations of 0.
-    pub open: f64,
-}
-
 /// Number of bins of a histogram.
 const BINS: usize = 12;
 const FIRST_BIN_EDGE: i32 = -5;
-/// Work for the uncertainty of a fold: the number of linear systems times the number of features of all training pairs.
-const UNCERTAINTY_WORK: usize = 5_000_000;
 /// The penalties that are tried, the strongest first.
 const PENALTIES: [f64; 11] = [100.0, 30.0, 10.0, 3.0, 1.0, 0.3, 0.1, 0.03, 0.01, 0.003, 0.001];
 
@@ -109,7 +85,7 @@ impl<'a> CrossValidation<'a> {
         let mut best = (*objective, f64::INFINITY);
         for l2 in PENALTIES {
             let objective = Objective { l2, ..*objective };
-            let loss = self.mean_loss(objective.loss, &self.held_out_rewards(&objective, |_| ())?);
+            let loss = self.mean_loss(objective.loss, &self.held_out_rewards(&objective)?);
             if loss >= best.1 {
                 break;
             }
@@ -123,13 +99,7 @@ impl<'a> CrossValidation<'a> {
     /// # Errors
     /// If there is no optimum that can be found.
     pub fn judge(&self, objective: &Objective) -> Result<Judgement, Error> {
-        let is_likelihood = matches!(objective.loss, Loss::BradleyTerry { .. } | Loss::CrossEntropy);
-        let mut deviations = vec![0.0; self.pairs.len()];
-        let rewards = self.held_out_rewards(objective, |fold| {
-            if is_likelihood {
-                fold.estimate_deviations(objective, &mut deviations);
-            }
-        })?;
+        let rewards = self.held_out_rewards(objective)?;
         let differences = Vec::from_iter(rewards.iter().map(|[chosen, rejected]| chosen - rejected));
 
         let lengths = self.pairs.lengths();
@@ -145,16 +115,11 @@ impl<'a> CrossValidation<'a> {
             shorter_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen < rejected).count()),
             longer_wins: share(lengths.iter().filter(|[chosen, rejected]| chosen > rejected).count()),
             differences: Histogram::new(&differences),
-            uncertainty: is_likelihood.then(|| Uncertainty::new(&differences, &deviations)),
         })
     }
 
-    /// Returns the rewards of each pair under the head that has not seen its fold. `inspect` gets each fold.
-    fn held_out_rewards(
-        &self,
-        objective: &Objective,
-        mut inspect: impl FnMut(Fold<'_>),
-    ) -> Result<Vec<[f64; 2]>, Error> {
+    /// Returns the rewards of each pair under the head that has not seen its fold.
+    fn held_out_rewards(&self, objective: &Objective) -> Result<Vec<[f64; 2]>, Error> {
         let mut rewards = vec![[0.0; 2]; self.pairs.len()];
         for fold in 0..self.folds {
             let is_held_out = |pair: &usize| self.fold_of.get(&self.pairs.prompts()[*pair]) == Some(&fold);
@@ -162,12 +127,10 @@ impl<'a> CrossValidation<'a> {
 
             let training = ScaledPairs::new(self.pairs, &training);
             let head = optimum(&training, objective)?.weight;
-            let weight = training.scaled(head.clone());
-            for &pair in &held_out {
+            let weight = training.scaled(head);
+            for pair in held_out {
                 rewards[pair] = self.pairs.rewards(pair, &weight);
             }
-
-            inspect(Fold { training: &training, head, held_out: &held_out });
             (self.on_fit)(objective);
         }
         Ok(rewards)
@@ -177,29 +140,6 @@ impl<'a> CrossValidation<'a> {
         let costs =
             rewards.iter().enumerate().map(|(pair, rewards)| loss.cost(*rewards, self.pairs.margin(pair)).value);
         costs.sum::<f64>() / rewards.len() as f64
-    }
-}
-
-// === impl Fold ===
-
-impl Fold<'_> {
-    /// Sets the standard deviation of the reward difference of each held-out pair.
-    ///
-    /// A linear system for each pair would take many times as long as a large fit. So there pairs share one, and get their
-    /// mean variance: with random signs, the variance of their sum is about the sum of theirs (Hutchinson 1989).
-    fn estimate_deviations(self, objective: &Objective, deviations: &mut [f64]) {
-        let problem = SmoothProblem { pairs: self.training, objective };
-        let systems = UNCERTAINTY_WORK.div_ceil(self.training.len() * self.training.width());
-        let mut rng = fastrand::Rng::with_seed(0);
-
-        for pairs in self.held_out.chunks(self.held_out.len().div_ceil(systems)) {
-            let mut sum = vec![0.0; self.training.width()];
-            for &pair in pairs {
-                add_scaled(&mut sum, if rng.bool() { 1.0 } else { -1.0 }, &self.training.difference(pair));
-            }
-            let variance = problem.variance(self.head.clone(), &sum) / pairs.len() as f64;
-            pairs.iter().for_each(|pair| deviations[*pair] = variance.sqrt());
-        }
     }
 }
 
@@ -237,18 +177,5 @@ impl Histogram {
             counts[bin as usize] += 1;
         }
         Self { from: FIRST_BIN_EDGE, counts }
-    }
-}
-
-// === impl Uncertainty ===
-
-impl Uncertainty {
-    /// Summarises differences with their standard deviations.
-    fn new(differences: &[f64], deviations: &[f64]) -> Self {
-        let pairs = differences.len();
-        let deviation = deviations.iter().sum::<f64>() / pairs as f64;
-        let open =
-            differences.iter().zip(deviations).filter(|(value, deviation)| value.abs() < 2.0 * **deviation).count();
-        Self { pairs, deviation, open: open as f64 / pairs as f64 }
     }
 }

@@ -33,7 +33,7 @@ mod preconditioner;
 pub use self::combination::{
     Calibration, CombinedAccuracy, RankedGroup, Scaling, calibrate, cross_validate, share_of_ties,
 };
-pub use self::judgement::{CrossValidation, Histogram, Judgement, Proportion, Uncertainty};
+pub use self::judgement::{CrossValidation, Histogram, Judgement, Proportion};
 pub use self::loss::{Cost, Loss, UnknownLoss, logistic, softplus};
 use self::newton::SmoothProblem;
 pub use self::pair_objective::{PairObjective, TrainingLoss};

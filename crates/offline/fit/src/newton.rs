@@ -24,8 +24,6 @@ struct Point {
 
 /// A norm of the gradient that is within the rounding error, relative to the initial one if that is above 1.
 const GRADIENT_TOLERANCE: f64 = 1e-11;
-/// Relative residual of the system for a variance, whose own error is about the square of it.
-const VARIANCE_TOLERANCE: f64 = 0.03;
 /// Maximum number of steps. Newton's method takes about ten.
 const MAX_STEPS: usize = 200;
 const MAX_HALVINGS: usize = 50;
@@ -53,14 +51,6 @@ impl SmoothProblem<'_> {
             point = next;
         }
         Err(Error::NotConverged { rest: norm(&point.gradient) })
-    }
-
-    /// Returns the variance of the reward difference for a difference of features, by Laplace's approximation around the
-    /// best head.
-    pub(crate) fn variance(&self, head: Vec<f64>, difference: &[f64]) -> f64 {
-        let point = self.evaluate(head);
-        let solution = self.solve_hessian(&point, difference, VARIANCE_TOLERANCE, &mut Preconditioner::default());
-        dot(difference, &solution) / self.pairs.len() as f64
     }
 
     pub(crate) fn gradient(&self, head: Vec<f64>) -> Vec<f64> {

@@ -196,14 +196,9 @@ impl<'a> ScaledPairs<'a> {
         (self.scaled(total(&weighted, self.width())), results.into_iter().flatten().collect())
     }
 
-    /// Returns the difference of the features, chosen minus rejected, for a pair of the full set.
-    pub(crate) fn difference(&self, pair: usize) -> Vec<f64> {
-        self.scaled(self.pairs.difference(pair).iter().copied().map(f64::from).collect())
-    }
-
-    /// Returns the same for a pair of this subset.
+    /// Returns the difference of the features, chosen minus rejected, for a pair of this subset.
     pub(crate) fn difference_at(&self, index: usize) -> Vec<f64> {
-        self.difference(self.indices[index])
+        self.scaled(self.pairs.difference(self.indices[index]).iter().copied().map(f64::from).collect())
     }
 }
 

@@ -153,21 +153,6 @@ fn the_chosen_penalty_is_strong_for_few_pairs_and_weak_for_many() {
 }
 
 #[test]
-fn the_uncertainty_is_near_that_of_each_pair_by_itself() {
-    let pairs = random_pairs(1000, 200);
-    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.1, centring: 0.0 };
-    let training = Vec::from_iter(0..800);
-    let scaled = ScaledPairs::new(&pairs, &training);
-    let head = optimum(&scaled, &objective).unwrap().weight;
-
-    let problem = SmoothProblem { pairs: &scaled, objective: &objective };
-    let deviations = (800..1000).map(|pair| problem.variance(head.clone(), &scaled.difference(pair)).sqrt());
-    let expected = deviations.sum::<f64>() / 200.0;
-    let found = judge(&pairs, &objective, 5).unwrap().uncertainty.unwrap().deviation;
-    assert!((found / expected - 1.0).abs() < 0.1, "{found} {expected}");
-}
-
-#[test]
 fn heads_are_evaluated_on_held_out_pairs() {
     let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.01, centring: 0.0 };
     // more features than pairs: each head is right about all pairs that it was fitted to
@@ -187,14 +172,11 @@ fn heads_are_evaluated_on_held_out_pairs() {
 
     let judgement = judge(&pairs, &objective, 5).unwrap();
     assert!(judgement.accuracy.share > 0.8, "{judgement:?}");
-    let uncertainty = judgement.uncertainty.unwrap();
-    assert!(uncertainty.pairs == 400 && uncertainty.deviation < 1.0, "{judgement:?}");
 
     let judgement = judge(&noise, &objective, 5).unwrap();
     assert!((judgement.accuracy.share - 0.5).abs() < 4.0 * judgement.accuracy.error, "{judgement:?}");
     assert_eq!((judgement.shorter_wins, judgement.longer_wins.share), (Proportion { share: 1.0, error: 0.0 }, 0.0));
     assert_eq!(judgement.differences.counts.iter().sum::<usize>(), 200);
-    assert!(judgement.uncertainty.unwrap().open > 0.3, "{judgement:?}");
     assert_eq!(judge(&random_pairs(3, 2), &objective, 5).unwrap_err(), Error::TooFew { found: 3, least: 5 });
 }
 
@@ -216,30 +198,6 @@ fn repeated_prompts_do_not_leak_across_folds() {
     }
     let Proportion { share, error } = judge(&noise, &objective, 5).unwrap().accuracy;
     assert!((share - 0.5).abs() < 4.0 * error && (0.03..0.05).contains(&error), "{share} {error}");
-}
-
-#[test]
-fn variances_match_the_inverse_hessian() {
-    // one feature: the Hessian is a number
-    let mut pairs = PreferencePairs::default();
-    for x in [1.0f32, -2.0, 0.5] {
-        assert!(pairs.push(PreferencePair { features: [&[x], &[0.0]], lengths: [1, 1], margin: 0.0, prompt: 0 }));
-    }
-
-    let objective = Objective { loss: SMOOTH_LOSSES[0], l2: 0.2, centring: 0.0 };
-    let indices = [0, 1, 2];
-    let weight = fit(&pairs, &objective).unwrap().weight[0];
-    let scaled = ScaledPairs::new(&pairs, &indices);
-    let head = optimum(&scaled, &objective).unwrap().weight;
-    let scale = weight / head[0];
-
-    let curvature = |x: f64| {
-        let p = 1.0 / (1.0 + (-weight * x).exp());
-        p * (1.0 - p) * (x * scale).powi(2)
-    };
-    let expected = scale.powi(2) / (curvature(1.0) + curvature(-2.0) + curvature(0.5) + 3.0 * 0.2);
-    let variance = SmoothProblem { pairs: &scaled, objective: &objective }.variance(head, &scaled.difference(0));
-    assert!((variance / expected - 1.0).abs() < 1e-9, "{variance} {expected}");
 }
 
 #[test]

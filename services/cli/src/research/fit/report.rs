@@ -45,11 +45,10 @@ impl FitReport<'_> {
             Penalty::Fixed(_) => String::new(),
         };
         format!(
-            "{}\n{}\nThe held-out loss is {loss:.3}, and a coin's is {coin_loss:.3}.{choice}\n{}Measured with {folds} \
+            "{}\n{}\nThe held-out loss is {loss:.3}, and a coin's is {coin_loss:.3}.{choice}\nMeasured with {folds} \
              folds. fit.json has all results.\n",
             accuracy_table(judgement),
             histogram_table(&judgement.differences),
-            uncertainty_note(judgement).unwrap_or_default(),
         )
     }
 
@@ -98,16 +97,4 @@ fn histogram_table(histogram: &Histogram) -> String {
         table.add_row([range, count.to_string(), "#".repeat((count * MAX_BAR_WIDTH).div_ceil(max_count))]);
     }
     screen::render_table(&table)
-}
-
-fn uncertainty_note(judgement: &Judgement) -> Option<String> {
-    let uncertainty = judgement.uncertainty?;
-
-    Some(format!(
-        "The training pairs determine a reward difference to within {:.2} (standard deviation), and {:.0} % of the pairs \
-         differ by less than twice that. This estimate is cautious: for the order of pairs, trust the held-out \
-         accuracy.\n",
-        uncertainty.deviation,
-        100.0 * uncertainty.open
-    ))
 }

@@ -22,7 +22,7 @@ if [ ! -f "$folder/pairs.jsonl" ] && ! fetch; then
 fi
 scripts/stage.sh "the model, features of 600 responses, and the head" \
     "$binary" fit --model HuggingFaceTB/SmolLM2-135M-Instruct --pairs "$folder/pairs.jsonl" --output "$folder/reward" \
-    --max-length 256 --truncate left --l2 auto
+    --max-length 256 --truncate left
 echo "The model card's question, with the right answer and with a wrong one:"
 "$binary" score --model "$folder/reward" --input docs/model-card.jsonl
 

@@ -97,7 +97,8 @@ def write_features(folder: Path, case: Case) -> None:
 
 
 def fit_command(assay: str, case: Case) -> list[str]:
-    return [assay, "fit", "--model", "backbone", "--pairs", "pairs.jsonl", "--output", "head", "--loss", case.loss]
+    objective = ["--loss", case.loss, "--l2", str(L2)]
+    return [assay, "fit", "--model", "backbone", "--pairs", "pairs.jsonl", "--output", "head", *objective]
 
 
 def prepare(assay: str, folder: Path, case: Case) -> None:

@@ -212,7 +212,7 @@ fn features_outlast_another_path_and_a_run_that_cannot_replace_them() {
 }
 
 #[test]
-fn random_labels_cause_a_warning_and_auto_mends_an_overconfident_head() {
+fn random_labels_cause_a_warning_and_the_default_head_is_not_overconfident() {
     let mut warnings = 0;
     for seed in 0..10 {
         let work = Workdir::with_rows(random_pairs(80, seed));
@@ -227,8 +227,19 @@ fn random_labels_cause_a_warning_and_auto_mends_an_overconfident_head() {
         let report: Value = serde_json::from_slice(&fs::read(work.path("out/fit.json")).unwrap()).unwrap();
         report["held_out"]["loss"].as_f64().unwrap()
     };
-    assert!(loss("", "pass --l2 auto") > 0.75);
-    assert!(loss("--l2 auto", "it is lowest with --l2") < 0.7);
+    assert!(loss("--l2 0.1", "pass --l2 auto") > 0.75);
+    assert!(loss("", "it is lowest with --l2") < 0.7);
+}
+
+#[test]
+fn a_penalty_that_does_not_converge_ends_the_search_and_not_the_fit() {
+    let work = Workdir::with_plain_pairs();
+    // beside this term, a weak penalty is lost in rounding errors
+    let fit = "fit --model other --pairs rows.jsonl --output out --centring 1e10";
+
+    work.check(&format!("{fit} --l2 0.001"), 2, "did not converge");
+    work.check(fit, 0, "it is lowest with --l2");
+    work.run("score --model out --input rows.jsonl");
 }
 
 #[test]

@@ -77,15 +77,19 @@ impl<'a> CrossValidation<'a> {
     }
 
     /// Returns the objective with the L2 penalty that has the lowest held-out loss. Weaker penalties take longer, so the
-    /// search ends when the loss rises.
+    /// search ends when the loss rises, or when the solver no longer reaches the optimum.
     ///
     /// # Errors
-    /// If there is no optimum that can be found.
+    /// If the objective is invalid.
     pub fn choose_l2(&self, objective: &Objective) -> Result<Objective, Error> {
-        let mut best = (*objective, f64::INFINITY);
+        let mut best = (Objective { l2: PENALTIES[0], ..*objective }, f64::INFINITY);
         for l2 in PENALTIES {
             let objective = Objective { l2, ..*objective };
-            let loss = self.mean_loss(objective.loss, &self.held_out_rewards(&objective)?);
+            let loss = match self.held_out_rewards(&objective) {
+                Ok((rewards, true)) => self.mean_loss(objective.loss, &rewards),
+                Ok((_, false)) | Err(Error::NotConverged { .. }) => break,
+                Err(error) => return Err(error),
+            };
             if loss >= best.1 {
                 break;
             }
@@ -99,7 +103,7 @@ impl<'a> CrossValidation<'a> {
     /// # Errors
     /// If there is no optimum that can be found.
     pub fn judge(&self, objective: &Objective) -> Result<Judgement, Error> {
-        let rewards = self.held_out_rewards(objective)?;
+        let (rewards, _) = self.held_out_rewards(objective)?;
         let differences = Vec::from_iter(rewards.iter().map(|[chosen, rejected]| chosen - rejected));
 
         let lengths = self.pairs.lengths();
@@ -118,22 +122,24 @@ impl<'a> CrossValidation<'a> {
         })
     }
 
-    /// Returns the rewards of each pair under the head that has not seen its fold.
-    fn held_out_rewards(&self, objective: &Objective) -> Result<Vec<[f64; 2]>, Error> {
+    /// Returns the rewards of each pair under the head that has not seen its fold, and true if all heads are optimal.
+    fn held_out_rewards(&self, objective: &Objective) -> Result<(Vec<[f64; 2]>, bool), Error> {
         let mut rewards = vec![[0.0; 2]; self.pairs.len()];
+        let mut are_optimal = true;
         for fold in 0..self.folds {
             let is_held_out = |pair: &usize| self.fold_of.get(&self.pairs.prompts()[*pair]) == Some(&fold);
             let (held_out, training): (Vec<_>, Vec<_>) = (0..self.pairs.len()).partition(is_held_out);
 
             let training = ScaledPairs::new(self.pairs, &training);
-            let head = optimum(&training, objective)?.weight;
-            let weight = training.scaled(head);
+            let head = optimum(&training, objective)?;
+            are_optimal &= head.is_optimal;
+            let weight = training.scaled(head.weight);
             for pair in held_out {
                 rewards[pair] = self.pairs.rewards(pair, &weight);
             }
             (self.on_fit)(objective);
         }
-        Ok(rewards)
+        Ok((rewards, are_optimal))
     }
 
     fn mean_loss(&self, loss: Loss, rewards: &[[f64; 2]]) -> f64 {

@@ -1,4 +1,4 @@
-//! The reward head that training starts from if the model has none: the one that `assay fit` would find by default.
+//! The reward head that training starts from if the model has none: the one that `assay fit` finds with `--l2 0.1`.
 
 use fit::{Loss, Objective, PreferencePair, PreferencePairs};
 

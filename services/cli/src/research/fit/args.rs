@@ -61,9 +61,9 @@ pub(crate) struct Fit {
     #[arg(long, value_name = "M")]
     margin: Option<f64>,
 
-    /// Strength of the L2 penalty on the weights, for features with a standard deviation of 1; use more for few pairs,
-    /// less for many, or `auto` for the one with the lowest held-out loss
-    #[arg(long, default_value = "0.1", value_name = "L2")]
+    /// Strength of the L2 penalty on the weights, for features with a standard deviation of 1; `auto` takes the one
+    /// with the lowest held-out loss, and a number is quicker
+    #[arg(long, default_value = "auto", value_name = "L2")]
     pub(super) l2: Penalty,
 
     /// Weight of a penalty on the squared sum of a pair's rewards, which centers them around 0

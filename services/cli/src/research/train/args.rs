@@ -25,7 +25,7 @@ const DEFAULT_EVALUATIONS: usize = 10;
 ///     assay score --model my-reward --input conversations.jsonl
 ///
 /// The model is any supported language model or reward model. Training starts from the reward head of
-/// the model. If it has none, it starts from the head that `assay fit` finds. The output folder has:
+/// the model. If it has none, it starts from the head of `assay fit --l2 0.1`. The output folder has:
 ///     adapter_*           a LoRA adapter with a reward head, for `assay` and PEFT
 ///     train.json          settings, hashes, and the accuracy on held-out pairs
 ///     report.html         loss curves, margins, and pairs that are still wrong

@@ -212,6 +212,50 @@ fn features_outlast_another_path_and_a_run_that_cannot_replace_them() {
 }
 
 #[test]
+fn a_server_with_other_weights_is_refused_and_nothing_is_stored() {
+    let work = Workdir::with_plain_pairs();
+    let own = ModelFolder::copy_golden("qwen2");
+    let other = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
+    for (day, model) in [("monday", &other), ("tuesday", &own)] {
+        fs::create_dir(work.path(day)).unwrap();
+        fs::rename(model.path(), work.path(day).join("final")).unwrap();
+    }
+    let fit = "fit --model tuesday/final --pairs rows.jsonl --output out";
+    let monday = work.serve("monday/final --output-kind features");
+    let refuse = |flags: &str| work.check(&format!("{fit} --endpoint {} {flags}", monday.url()), 2, "other weights");
+
+    refuse("");
+    assert!(!work.path("out").exists());
+
+    // neither the path nor the number format makes other weights
+    fs::create_dir(work.path("copy")).unwrap();
+    fs::rename(ModelFolder::copy_golden("qwen2").path(), work.path("copy/final")).unwrap();
+    let copy = work.serve("copy/final --output-kind features --dtype bf16");
+    let log = work.run(&format!("{fit} --endpoint {}", copy.url()));
+    assert!(!log.contains("cannot check"), "{log}");
+
+    let features = fs::read(work.path("out/features.jsonl")).unwrap();
+    refuse("--max-length 64");
+    assert!(fs::read(work.path("out/features.jsonl")).unwrap() == features && !work.path("out/features.new").exists());
+
+    // stored features need no server
+    let url = copy.url();
+    drop(copy);
+    work.run(&format!("{fit} --endpoint {url} --l2 1"));
+}
+
+#[test]
+fn a_server_that_does_not_tell_its_weights_is_used_with_a_warning() {
+    let work = Workdir::with_plain_pairs();
+    let created = work.run("keys create --file keys.toml --tenant team");
+    let key = created.lines().next().unwrap();
+    let server = work.serve("other --output-kind features --keys keys.toml");
+
+    let fit = format!("fit --model other --pairs rows.jsonl --output out --endpoint {} --api-key {key}", server.url());
+    work.check(&fit, 0, "cannot check that the gateway has the weights");
+}
+
+#[test]
 fn random_labels_cause_a_warning_and_the_default_head_is_not_overconfident() {
     let mut warnings = 0;
     for seed in 0..10 {

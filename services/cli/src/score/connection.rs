@@ -161,6 +161,26 @@ impl ConnectionPlan {
         }
     }
 
+    /// Returns the digests of the files that the remote gateways serve, once a replica is ready. A gateway tells them only
+    /// to a caller that may manage its models.
+    #[cfg(feature = "research")]
+    pub(crate) async fn served_digests(self) -> Result<Vec<String>> {
+        let PlannedSource::Remote(endpoints) = &self.source else { return Ok(Vec::new()) };
+        let mut endpoints = Endpoints::new(endpoints.clone())?;
+        let (client, _) = self.connect().await?;
+
+        let mut versions = Vec::new();
+        for _ in 0..endpoints.count() {
+            if let Ok(gateway) = endpoints.dial().await
+                && let Ok(listing) = gateway.list_versions(&client.model().name).await
+            {
+                versions.extend(listing.versions.unwrap_or_default().versions);
+            }
+        }
+        versions.retain(|version| version.is_served && !version.digest.is_empty());
+        Ok(versions.into_iter().map(|version| version.digest).collect())
+    }
+
     /// Loads the model if it runs in this process, and connects to the gateway.
     pub(crate) async fn connect(self) -> Result<(Client, ScoreConnection)> {
         let (endpoints, connection) = match self.source {

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use assembly::{ModelSpec, OpenModel};
 use conversation::Message;
 use fit::{PreferencePair, PreferencePairs};
@@ -75,7 +75,7 @@ impl Origin {
             Some("the pairs have changed".to_owned())
         } else if stored.columns != self.columns {
             Some("--column has changed".to_owned())
-        } else if stored.backbone != self.backbone && stored.backbone != self.sampled_backbone {
+        } else if !self.has_backbone(&stored.backbone) {
             Some("the backbone's files have changed".to_owned())
         } else if stored.reading != self.reading {
             Some(format!("they were computed with {}", identity::describe_change(&stored.reading, &self.reading)))
@@ -86,6 +86,30 @@ impl Origin {
 
     fn matches(&self, stored: &Self) -> bool {
         self.difference(stored).is_none()
+    }
+
+    fn has_backbone(&self, digest: &str) -> bool {
+        digest == self.backbone || digest == self.sampled_backbone
+    }
+
+    /// Refuses gateways that serve other files under the backbone's name. Checkpoints often share one, such as `final`.
+    fn check_gateways(&self, scoring: &ScoringArgs, model: &ModelSpec) -> Result<()> {
+        let digests = score::block_on(async { ConnectionPlan::new(scoring, model)?.served_digests().await })?;
+        if digests.is_empty() {
+            tracing::warn!(
+                "cannot check that the gateway has the weights of --model: that needs an API key with --manages-models"
+            );
+        }
+        for digest in digests {
+            ensure!(
+                self.has_backbone(&digest),
+                "the gateway serves other weights or files as {}: their digest is {digest}, and that of --model is {}; \
+                 serve the files of --model, or pass the served ones",
+                model.source,
+                self.backbone
+            );
+        }
+        Ok(())
     }
 }
 
@@ -133,7 +157,8 @@ impl FeatureCache {
 
         fs::create_dir_all(&folder)?;
         let new = Self::new(&folder);
-        let loaded = load(&new)?;
+        // this removes only an empty folder, which would look like an unfinished fit
+        let loaded = load(&new).inspect_err(|_| drop(fs::remove_dir(&folder)))?;
 
         // no interruption may leave the old note, or the old run's header, with the new features
         self.write_note(origin, false)?;
@@ -153,16 +178,21 @@ impl FeatureCache {
         pair_files: &[PathBuf],
         origin: &Origin,
     ) -> Result<()> {
-        match self.read_note() {
-            Some((stored_origin, is_complete)) if origin.matches(&stored_origin) => {
-                if is_complete && self.features.exists() && ScoreStats::read_readers(&self.stats) == Readers::current()
-                {
-                    // from now on the note has the digest of every byte
-                    return self.write_note(origin, true);
-                }
-            }
+        let own_note = self.read_note().filter(|(stored, _)| origin.matches(stored));
+        if matches!(own_note, Some((_, true)))
+            && self.features.exists()
+            && ScoreStats::read_readers(&self.stats) == Readers::current()
+        {
+            // from now on the note has the digest of every byte
+            return self.write_note(origin, true);
+        }
+
+        if scoring.remote.has_endpoint() {
+            origin.check_gateways(scoring, model)?;
+        }
+        if own_note.is_none() {
             // any features are of other pairs or of another backbone
-            _ => fs::write(&self.features, "")?,
+            fs::write(&self.features, "")?;
         }
 
         self.write_note(origin, false)?;

@@ -36,6 +36,8 @@ fn a_resumed_file_names_both_readers_and_is_not_skipped() {
     work.write("scored.jsonl.answers", &format!("{}\n", work.rows("scored.jsonl")[0]));
     work.write("scored.jsonl.answers.run", &of_older_reader(work.manifest("scored.jsonl")));
 
+    // the header must be written again, and a failure must not lose it
+    work.fail_without_room(SCORE);
     assert!(work.check(SCORE, 0, WARNING).contains("resuming"));
     assert_eq!(read(&work, "stats.json").parse::<Value>().unwrap()["readers"][0], 3);
     let commands = ["inspect scored.jsonl", "select best scored.jsonl --output best.jsonl"];
@@ -67,6 +69,20 @@ fn an_evaluation_names_a_reader_once_that_has_added_a_score() {
         assert_eq!(work.rows("out/scores.jsonl")[1..], fresh[1..]);
     }
     work.check("eval --compare out", 0, WARNING);
+}
+
+#[test]
+fn an_evaluation_without_room_for_a_new_header_keeps_its_scores() {
+    let work = workdir();
+    let eval = "eval pairs rows.jsonl --reward r.toml --output out";
+    work.run(eval);
+    let fresh = work.rows("out/scores.jsonl");
+    let stored = format!("{}\n{}\n", of_older_reader(fresh[0].clone()), fresh[1]);
+    work.write("out/scores.jsonl", &stored);
+
+    work.fail_without_room(eval);
+
+    assert_eq!(read(&work, "out/scores.jsonl"), stored);
 }
 
 #[test]

@@ -212,6 +212,21 @@ fn features_outlast_another_path_and_a_run_that_cannot_replace_them() {
 }
 
 #[test]
+fn features_outlast_a_fit_without_room() {
+    let work = Workdir::with_plain_pairs();
+    let fit = "fit --model other --pairs rows.jsonl --output out";
+    let written = || fs::metadata(work.path("out/features.jsonl")).unwrap().modified().unwrap();
+    work.run(fit);
+    let first = written();
+
+    work.fail_without_room(&format!("{fit} --l2 1"));
+    assert!(!work.path("out/features.note.json.new").exists());
+
+    work.run(&format!("{fit} --l2 1"));
+    assert_eq!(written(), first);
+}
+
+#[test]
 fn a_server_with_other_weights_is_refused_and_nothing_is_stored() {
     let work = Workdir::with_plain_pairs();
     let own = ModelFolder::copy_golden("qwen2");

@@ -2,14 +2,14 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use records::Rows;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tests::golden;
 
-use crate::support::assay::{command, jsonl};
+use crate::support::assay::{binary, command, command_with_binary, jsonl};
 use crate::support::up::UpServer;
 
 /// A folder with the links `model` and `other` to two reward models, and `judge` to a language model.
@@ -68,6 +68,17 @@ impl Workdir {
         let (found, printed) = self.output(line);
         assert!(found == Some(status) && printed.contains(text), "{line}: {found:?}\n{printed}");
         printed
+    }
+
+    /// Runs a command that must fail because no file can grow, as on a full disk.
+    #[track_caller]
+    pub(crate) fn fail_without_room(&self, line: &str) {
+        let script = r#"trap '' XFSZ; ulimit -f 0; exec "$@""#;
+        let mut shell = command_with_binary(Path::new("/bin/sh"), &["-c", script, "sh"]);
+        let output = shell.arg(binary()).args(line.split_whitespace()).current_dir(&self.folder).output().unwrap();
+
+        let log = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(2) && log.contains("File too large"), "{line}: {log}");
     }
 
     /// Starts `assay up` with these flags.

@@ -130,6 +130,15 @@ impl ResultStore {
         self.truncate(0)
     }
 
+    /// Replaces all lines, as [`replace_file`] does. The store stays locked, and new lines follow these.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn replace(&mut self, lines: &[u8]) -> io::Result<()> {
+        self.writer = BufWriter::new(replace_file(&self.path, lines)?);
+        Ok(())
+    }
+
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         self.writer.seek(SeekFrom::Start(length))?;
         self.writer.get_ref().set_len(length)
@@ -160,7 +169,7 @@ impl ResultStore {
     }
 
     pub(crate) fn write_sidecar(&self, header: &impl Serialize) -> io::Result<()> {
-        fs::write(self.sidecar_path(), serde_json::to_vec(header)?)
+        replace_file(&self.sidecar_path(), &serde_json::to_vec(header)?).map(drop)
     }
 
     /// Removes the sidecar file if there is one, so that no later run continues these lines.
@@ -169,6 +178,27 @@ impl ResultStore {
             let _ = fs::remove_file(self.sidecar_path());
         }
     }
+}
+
+/// Replaces a file, or the target of a link, so that a full disk or a kill leaves the old contents. Returns the new file,
+/// which is locked before it gets the name.
+///
+/// # Errors
+/// If the file cannot be written.
+pub fn replace_file(path: &Path, contents: &[u8]) -> io::Result<File> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let temporary = path.with_added_extension("new");
+
+    let replaced = File::create(&temporary).and_then(|mut file| {
+        // a file system without locks is no reason to fail
+        let _ = file.try_lock();
+        file.write_all(contents)?;
+        // NFS reports an exceeded quota only here
+        file.sync_all()?;
+        fs::rename(&temporary, &path)?;
+        Ok(file)
+    });
+    replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Returns the path of the file with the header of a store.

@@ -12,6 +12,7 @@ use super::header::ScoreHeader;
 use crate::error::{Error, Result};
 use crate::part::RowRange;
 use crate::stats::ScoreStats;
+use crate::store::replace_file;
 
 /// The origin and the totals of a finished score file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -82,7 +83,8 @@ impl ScoreManifest {
 
     pub(super) fn write(&self, scores: &Path) -> Result<()> {
         let path = manifest_path(scores);
-        fs::write(&path, serde_json::to_string_pretty(self)? + "\n").map_err(Error::writing(&path))
+        let json = serde_json::to_string_pretty(self)? + "\n";
+        replace_file(&path, json.as_bytes()).map(drop).map_err(Error::writing(&path))
     }
 }
 

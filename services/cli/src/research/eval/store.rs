@@ -174,12 +174,15 @@ impl ComparisonStore {
     /// Writes the file again, because its first line has changed.
     fn rewrite(&mut self) -> job::Result<()> {
         let Some(file) = &mut self.file else { return Ok(()) };
-        file.clear().map_err(job::Error::writing(file.path()))?;
 
+        let mut lines = String::new();
         if !self.scored.is_empty() {
-            write_line(Some(file), &self.header)?;
+            lines = serde_json::to_string(&self.header)? + "\n";
         }
-        self.scored.values().try_for_each(|comparison| write_line(Some(file), comparison))
+        for comparison in self.scored.values() {
+            lines += &(serde_json::to_string(comparison)? + "\n");
+        }
+        file.replace(lines.as_bytes()).map_err(job::Error::writing(file.path()))
     }
 
     /// Stores the scores of a comparison. The first one sets the fingerprint that all others must have.

@@ -261,7 +261,7 @@ impl FeatureCache {
 
     fn write_note(&self, origin: &Origin, is_complete: bool) -> Result<()> {
         let json = serde_json::to_vec(&(origin, is_complete))?;
-        fs::write(&self.note, json).context("cannot record the origin of the features")
+        job::replace_file(&self.note, &json).map(drop).context("cannot record the origin of the features")
     }
 }
 

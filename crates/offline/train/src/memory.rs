@@ -78,8 +78,7 @@ impl RunSize<'_> {
 // === impl SpareMemory ===
 
 impl SpareMemory {
-    /// Divides the bytes that are free before the weights are read. Half of what the run does not need stays free, because
-    /// its need is an estimate.
+    /// Divides the bytes that are free before the weights are read. Half of them are the reserve.
     pub(crate) fn plan(run: &RunSize<'_>, free_bytes: usize, gauge: MemoryGauge) -> Self {
         let free = free_bytes / size_of::<f32>();
         let batches = match run.method {
@@ -90,7 +89,9 @@ impl SpareMemory {
                 run.threads.min(1 + for_further_batches / run.batch_values())
             }
         };
-        let spare = free.saturating_sub(run.model_values() + batches * run.batch_values()) / 2;
+        // The allocator keeps freed graphs, so a run that once reaches the reserve finds no room for any in later steps.
+        // The sizes are estimates, so the plan stays a quarter below it.
+        let spare = (free / 2).saturating_sub(run.model_values() + batches * run.batch_values()) / 4 * 3;
 
         // graphs save more time, so they get at least half
         let transposed = run.config.parameters() / run.config.layers.len() * run.trained_layers;

@@ -239,6 +239,12 @@ fn only_memory_that_a_run_does_not_need_keeps_graphs_and_a_second_copy() {
     assert_eq!((tight.keeps_transposed, tight.graph_values, tight.parallel_batches), (false, 0, Some(4)));
     let plenty = SpareMemory::plan(&run, 1 << 30, || None);
     assert!(plenty.keeps_transposed && (1 << 24..1 << 25).contains(&plenty.graph_values), "{plenty:?}");
+
+    // a lone run must not reach its reserve, which would cost it all graphs
+    for free_bytes in [2, 3, 5, 50].map(|factor| factor * run.needed_bytes()) {
+        let graph_bytes = run.threads * SpareMemory::plan(&run, free_bytes, || None).graph_values * size_of::<f32>();
+        assert!(run.needed_bytes() + graph_bytes <= free_bytes / 2, "{free_bytes}");
+    }
 }
 
 #[test]

@@ -55,6 +55,10 @@ class Loop:
     def has_inner_loop(self) -> bool:
         return any(self.body[0].address <= (each.target() or -1) <= each.address for each in self.body)
 
+    def corrects_overflows(self) -> bool:
+        """Returns true for the rare corrections of Winograd's tile, which follow the set bits of a mask."""
+        return any(instruction.name in ("tzcnt", "bsf") for instruction in self.body)
+
     def faults(self) -> Iterator[str]:
         if any(instruction.name.startswith(("j", "call")) for instruction in self.body):
             yield "has a branch before its end: see crates/ops/src/lockstep.rs"
@@ -91,7 +95,7 @@ def hot_loops(code: list[Instruction]) -> Iterator[Loop]:
         if target is None or target not in index_of or branch.name == "jmp":
             continue
         loop = Loop(code[index_of[target] : index], branch, code[index + 1].address)
-        if len(loop.products()) >= MIN_PRODUCTS and not loop.has_inner_loop():
+        if len(loop.products()) >= MIN_PRODUCTS and not loop.has_inner_loop() and not loop.corrects_overflows():
             yield loop
 
 

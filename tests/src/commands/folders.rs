@@ -148,10 +148,13 @@ fn partition_columns_change_no_score_and_reach_rows_that_an_interrupted_run_has_
     work.write("out.jsonl.answers.run", &work.manifest("plain.jsonl").to_string());
     work.write("out.jsonl.answers", &format!("{}\n", plain[0]));
 
-    let printed = work.check("score model --input table --with-input --output out.jsonl", 0, "resuming");
-    assert!(printed.contains("the column system comes from the names of folders"), "{printed}");
-    let found = work.rows("out.jsonl").into_iter().map(|row| json!([row["system"], row["prompt"], row["scores"]]));
+    work.check("score model --input table --with-input --output out.jsonl", 0, "resuming");
+    let found =
+        work.rows("out.jsonl").into_iter().map(|row| json!([row["partition_system"], row["prompt"], row["scores"]]));
     assert_eq!(Vec::from_iter(found), vec![json!(["terse", sample()["prompt"], plain[0]["scores"]]); 2]);
+
+    work.run("select best out.jsonl --output best.jsonl");
+    assert_eq!(work.rows("best.jsonl")[0]["prompt"][0]["role"], "user");
 }
 
 #[test]

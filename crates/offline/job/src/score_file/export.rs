@@ -35,7 +35,6 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
     }
     let partition_columns = records::partition_columns(&input.files);
     let mut replaced = BTreeSet::new();
-    let mut unscored = BTreeSet::new();
 
     for score_line in Rows::open(scores)? {
         let mut line = score_line??;
@@ -53,16 +52,10 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
             results.extend(name_number_columns(&input_row, input).map(|names| (REWARD_NUMBERS, names.into())));
 
             // the file's own column wins, because that one was scored
-            let mut added = Vec::new();
             let of_folders = partition_columns.get(&*input_row.place().file).into_iter().flatten();
-            for (name, value) in of_folders.filter(|(name, _)| input_row.find_column(name).is_none()) {
-                if results.iter().any(|(result, _)| result == name) {
-                    replaced.insert(name.clone());
-                } else {
-                    unscored.extend(standard_name(name).map(|_| name.as_str()));
-                    added.push((name.as_str(), value.clone()));
-                }
-            }
+            let of_folders = of_folders.filter(|(name, _)| input_row.find_column(name).is_none());
+            let of_folders = Vec::from_iter(of_folders.map(|(name, value)| (partition_name(name), value)));
+            let mut added = Vec::from_iter(of_folders.iter().map(|(name, value)| (name.as_str(), (*value).clone())));
             added.extend(results);
             writer.write_line(&input_row.with_columns(&added))?;
         } else {
@@ -74,13 +67,13 @@ pub(super) fn write_output(scores: &Path, input: &JoinedInput, output: &Path) ->
         let replaced = Vec::from_iter(replaced).join(", ");
         tracing::warn!("the results replace these columns of the input: {replaced}; rename them to keep them");
     }
-    for name in unscored {
-        tracing::warn!(
-            "the column {name} comes from the names of folders, and was not scored: rename it in the output, or the \
-             next command may read it as a part of the conversations"
-        );
-    }
     Ok(writer.finish()?)
+}
+
+/// Returns the name of a partition column in the output. The next command must not read `system=old` as a system prompt.
+fn partition_name(name: &str) -> String {
+    let has_meaning = standard_name(name).is_some() || ResultColumn::find(name).is_some();
+    if has_meaning { format!("partition_{name}") } else { name.to_owned() }
 }
 
 /// Names the number columns of this reward that the row has, if any, with those of rewards that have scored it before.

@@ -98,8 +98,39 @@ fn rewards_are_compared_on_the_same_samples() {
     let page = fs::read_to_string(work.path("both/comparison.html")).unwrap();
     assert!(page.contains("good curve") && page.contains("bad curve") && page.contains("does not beat chance"));
 
-    work.run(&format!("{EVAL} rows.jsonl --model model --output fewer"));
-    work.check("eval --compare good fewer", 2, "have other samples");
+    let mut rows = work.rows("good.jsonl");
+    rows[0]["scores"] = json!([1, 2, 3, 1]);
+    work.write("first.jsonl", &jsonl(rows.clone()));
+    work.write("reversed.jsonl", &jsonl(rows.iter().rev().cloned()));
+    let printed = work.run(&format!("{EVAL} --compare first.jsonl reversed.jsonl"));
+    assert!(Vec::from_iter(printed.split_whitespace()).join(" ").contains("- - 0 0 1.0000"), "{printed}");
+
+    rows[1]["prompt"] = json!("Another question?");
+    work.write("another.jsonl", &jsonl(rows));
+    work.check(&format!("{EVAL} --compare good another.jsonl"), 2, "have other samples");
+}
+
+#[test]
+fn a_null_response_counts_alike_in_a_list_and_in_a_row_of_its_own() {
+    let mut rows = grouped();
+    rows[0]["responses"][1] = Value::Null;
+    let work = Workdir::with_rows(single(&rows));
+    work.write("lists.jsonl", &jsonl(rows));
+
+    for name in ["rows", "lists"] {
+        work.check(&format!("{EVAL} {name}.jsonl --model model --output {name}"), 1, "1 responses have no score");
+    }
+    assert_eq!(evaluation(&work, "rows")["questions"], evaluation(&work, "lists")["questions"]);
+}
+
+#[test]
+fn the_results_of_another_run_are_not_replaced() {
+    let work = Workdir::with_rows(grouped());
+    work.run(&format!("{EVAL} rows.jsonl --model model --output results"));
+    let before = (work.rows("results/scored.jsonl"), evaluation(&work, "results"));
+
+    work.check(&format!("{EVAL} rows.jsonl --model other --output results"), 2, "choose another --output");
+    assert_eq!((work.rows("results/scored.jsonl"), evaluation(&work, "results")), before);
 }
 
 #[test]
@@ -114,7 +145,7 @@ fn mistakes_are_named_before_a_model_is_loaded() {
         ("eval samples rows.jsonl --label right", "no column right"),
         ("eval samples rows.jsonl --label scores", "rename that column"),
         ("eval samples rated.jsonl --label correct", "1 or 0, but has 5"),
-        ("eval samples rated.jsonl --label one", "each of 2 responses, but has 1"),
+        ("eval samples rated.jsonl --label one", "each of 2 responses, but its number of values is 1"),
         ("eval pairs rows.jsonl --label correct", "only for `assay eval samples`"),
     ] {
         work.check(&format!("{line} --model ./absent"), 2, problem);

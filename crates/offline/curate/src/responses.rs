@@ -8,6 +8,7 @@ use conversation::{
 };
 use records::{BadRow, Row};
 use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
 
 use crate::PairMessage;
 use crate::ranking::{GroupKey, best_and_worst};
@@ -185,6 +186,13 @@ impl RowResponses {
     /// Returns the key of the rows with the same prompt, variables and rubric.
     pub fn prompt_key(&self) -> GroupKey {
         GroupKey::of((Vec::from_iter(self.prompt.iter().map(identity)), &self.context))
+    }
+
+    /// Returns a hash of the prompt's texts that is the same in every release.
+    pub fn prompt_id(&self) -> u32 {
+        let texts = Vec::from_iter(self.prompt.iter().map(Message::text));
+        let hash = Sha256::digest(texts.join("\n"));
+        u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])
     }
 
     /// True if a response ends without an answer.

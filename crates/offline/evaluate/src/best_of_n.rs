@@ -13,6 +13,15 @@ use crate::{Difference, Gap, Grid};
 /// The name of this benchmark on the command line.
 pub const SAMPLES: &str = "samples";
 
+/// A prompt with its responses.
+#[derive(Debug, Clone)]
+pub struct Question {
+    /// A hash of the prompt, by which the results of two rewards are joined.
+    pub id: u32,
+    /// The responses, in any order.
+    pub samples: Vec<Sample>,
+}
+
 /// A labelled response to a question.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
@@ -33,6 +42,7 @@ pub struct BestOfN {
     pub curve: Vec<CurvePoint>,
     /// The number of samples without a score.
     pub unscored: usize,
+    /// Sorted by their [keys](QuestionResult::key).
     questions: Vec<QuestionResult>,
 }
 
@@ -55,6 +65,7 @@ pub struct CurvePoint {
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 struct QuestionResult {
+    id: u32,
     samples: usize,
     right: usize,
     /// The accuracy of the best of all its samples.
@@ -69,37 +80,46 @@ struct Ranks(Vec<(usize, usize)>);
 impl BestOfN {
     /// Computes the results from the samples of each question. Scores that are `relative` depend on all samples of
     /// their question, so they cannot tell the winner among fewer.
-    pub fn new(model: &str, questions: &[Vec<Sample>], are_relative: bool) -> Self {
-        let ranks = |key: fn(&Sample) -> f64| Vec::from_iter(questions.iter().map(|samples| Ranks::new(samples, key)));
+    pub fn new(model: &str, questions: &[Question], are_relative: bool) -> Self {
+        let ranks = |key: fn(&Sample) -> f64| {
+            Vec::from_iter(questions.iter().map(|question| Ranks::new(&question.samples, key)))
+        };
         let by_reward = ranks(Sample::worst_case_score);
         let by_length = ranks(|sample| sample.bytes as f64);
         let by_label = ranks(|sample| f64::from(u8::from(sample.is_right)));
 
-        let n = questions.iter().map(Vec::len).max().unwrap_or(1);
+        let n = questions.iter().map(|question| question.samples.len()).max().unwrap_or(1);
         let powers = std::iter::successors(Some(1), |k| (!are_relative).then_some(2 * k)).take_while(|k| *k < n);
         let point = |k| {
             let mean = |ranks: &[Ranks]| ranks.iter().map(|ranks| ranks.accuracy(k)).sum::<f64>() / ranks.len() as f64;
             let accuracy = mean(&by_reward);
             CurvePoint {
                 k,
-                questions: questions.iter().filter(|samples| samples.len() >= k).count(),
+                questions: questions.iter().filter(|question| question.samples.len() >= k).count(),
                 accuracy,
                 interval: wilson_interval(accuracy, questions.len() as f64),
                 longest: mean(&by_length),
                 best_possible: mean(&by_label),
             }
         };
-        let result = |(samples, ranks): (&Vec<Sample>, &Ranks)| QuestionResult {
+        let result = |(Question { id, samples }, ranks): (&Question, &Ranks)| QuestionResult {
+            id: *id,
             samples: samples.len(),
             right: samples.iter().filter(|sample| sample.is_right).count(),
             accuracy: ranks.accuracy(n),
         };
+        let mut results = Vec::from_iter(questions.iter().zip(&by_reward).map(result));
+        results.sort_by_key(QuestionResult::key);
 
         Self {
             model: model.to_owned(),
             curve: powers.chain([n]).map(point).collect(),
-            unscored: questions.iter().flatten().filter(|sample| sample.score.is_none()).count(),
-            questions: questions.iter().zip(&by_reward).map(result).collect(),
+            unscored: questions
+                .iter()
+                .flat_map(|question| &question.samples)
+                .filter(|sample| sample.score.is_none())
+                .count(),
+            questions: results,
         }
     }
 
@@ -110,8 +130,8 @@ impl BestOfN {
 
     /// Compares two rewards on the best of all samples; `None` if they have ranked other samples.
     pub fn compare(&self, other: &Self) -> Option<Difference> {
-        let labels = |question: &QuestionResult| (question.samples, question.right);
-        let has_same_samples = self.questions.iter().map(labels).eq(other.questions.iter().map(labels));
+        let has_same_samples =
+            self.questions.iter().map(QuestionResult::key).eq(other.questions.iter().map(QuestionResult::key));
         has_same_samples.then(|| self.lead_over(other.questions.iter().map(|question| question.accuracy)))
     }
 
@@ -162,6 +182,15 @@ impl BestOfN {
         };
         let rows = self.curve.iter().map(row).collect();
         Grid { title: self.model.clone(), header: header.map(str::to_owned).into(), names: 1, rows }
+    }
+}
+
+// === impl QuestionResult ===
+
+impl QuestionResult {
+    /// Returns what does not depend on the reward.
+    fn key(&self) -> (u32, usize, usize) {
+        (self.id, self.samples, self.right)
     }
 }
 

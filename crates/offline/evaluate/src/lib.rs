@@ -54,7 +54,7 @@ mod strata;
 mod table;
 
 pub use self::benchmarks::{BENCHMARKS, Benchmark, find_benchmark};
-pub use self::best_of_n::{BestOfN, CurvePoint, SAMPLES, Sample};
+pub use self::best_of_n::{BestOfN, CurvePoint, Question, SAMPLES, Sample};
 pub use self::compare::{Difference, Gap, compare};
 pub use self::criteria::criterion_lines;
 pub use self::grid::{Grid, criteria_grid, details, differences, leaderboard};

@@ -43,6 +43,9 @@ pub(super) enum ManifestUse {
     Write,
     /// Also read it first, and keep an output that is finished.
     SkipFinished,
+    /// The same, but refuse to replace the finished scores of another model or input.
+    #[cfg_attr(not(feature = "research"), expect(dead_code, reason = "only `assay eval` needs it"))]
+    KeepFinished,
 }
 
 /// A job whose files are open and checked. Nothing has been loaded, connected or overwritten yet.
@@ -88,7 +91,7 @@ pub(crate) async fn score_files(
     Ok(stats)
 }
 
-/// Scores all rows as `assay score --with-input --skip-finished` does. Returns the name of the model.
+/// Scores all rows as `assay score --with-input` does, unless that is finished. Returns the name of the model.
 #[cfg(feature = "research")]
 pub(crate) async fn score_with_input(
     plan: ConnectionPlan,
@@ -97,7 +100,7 @@ pub(crate) async fn score_with_input(
     rubric: crate::args::RubricArgs,
     scores: &Path,
 ) -> Result<String> {
-    let outputs = JobOutputs { scores, stats: None, with_input: true, manifest: ManifestUse::SkipFinished };
+    let outputs = JobOutputs { scores, stats: None, with_input: true, manifest: ManifestUse::KeepFinished };
     let input = JobInput::open(input)?.with_columns(columns).with_rubric(rubric);
     let (_, model) = FileJob::open(plan, input, outputs)?.run().await?;
     Ok(model)
@@ -195,7 +198,12 @@ impl JobFiles {
 
     /// Returns the manifest of an earlier run, if that has finished and its output is to be kept.
     fn finished_manifest(&self, header: Option<&ScoreHeader>, model: &Model) -> Result<Option<ScoreManifest>> {
-        let (Some(header), ManifestUse::SkipFinished) = (header, self.manifest) else { return Ok(None) };
+        let (Some(header), ManifestUse::SkipFinished | ManifestUse::KeepFinished) = (header, self.manifest) else {
+            return Ok(None);
+        };
+        if self.manifest == ManifestUse::KeepFinished {
+            self.scores.check_finished(header)?;
+        }
         Ok(self.scores.finished_manifest(header, self.input.rows, model.max_accepted_length)?)
     }
 

@@ -28,6 +28,11 @@ fn enumerate(questions: &[Vec<Sample>], k: usize, key: fn(&Sample) -> f64) -> f6
     mean(questions.iter().map(of_question).collect())
 }
 
+fn results_of(questions: &[Vec<Sample>], are_relative: bool) -> BestOfN {
+    let questions = (0..).zip(questions).map(|(id, samples)| Question { id, samples: samples.clone() });
+    BestOfN::new("reward", &Vec::from_iter(questions), are_relative)
+}
+
 fn label(sample: &Sample) -> f64 {
     f64::from(u8::from(sample.is_right))
 }
@@ -36,7 +41,7 @@ fn label(sample: &Sample) -> f64 {
 fn pairs(count: usize, wins: usize) -> BestOfN {
     let sample = |is_right, score| Sample { is_right, score: Some(score), bytes: 0 };
     let question = |number| vec![sample(true, if number < wins { 1.0 } else { -1.0 }), sample(false, 0.0)];
-    BestOfN::new("reward", &Vec::from_iter((0..count).map(question)), false)
+    results_of(&Vec::from_iter((0..count).map(question)), false)
 }
 
 #[test]
@@ -44,7 +49,7 @@ fn each_accuracy_is_the_mean_over_all_subsets_in_any_order() {
     for seed in 0..200 {
         let rng = &mut Rng::with_seed(seed);
         let mut questions = random_questions(rng);
-        let results = BestOfN::new("", &questions, false);
+        let results = results_of(&questions, false);
 
         for point in &results.curve {
             let keys: [fn(&Sample) -> f64; 3] = [|sample| sample.score.unwrap(), |sample| sample.bytes as f64, label];
@@ -56,7 +61,7 @@ fn each_accuracy_is_the_mean_over_all_subsets_in_any_order() {
         for samples in &mut questions {
             rng.shuffle(samples);
         }
-        assert_eq!(BestOfN::new("", &questions, false), results, "seed {seed}");
+        assert_eq!(results_of(&questions, false), results, "seed {seed}");
     }
 }
 
@@ -65,12 +70,12 @@ fn a_lost_score_never_raises_an_accuracy_and_leaves_chance_as_it_is() {
     for seed in 0..200 {
         let rng = &mut Rng::with_seed(seed);
         let mut questions = random_questions(rng);
-        let complete = BestOfN::new("", &questions, false);
+        let complete = results_of(&questions, false);
         for sample in questions.iter_mut().flatten() {
             sample.score.take_if(|_| rng.u8(..3) == 0);
         }
 
-        let curve = BestOfN::new("", &questions, false).curve;
+        let curve = results_of(&questions, false).curve;
         assert!((curve[0].accuracy - complete.curve[0].accuracy).abs() < 1e-12, "seed {seed}");
         assert!(curve.iter().zip(&complete.curve).all(|(a, b)| a.accuracy < b.accuracy + 1e-12), "seed {seed}");
     }
@@ -80,7 +85,7 @@ fn a_lost_score_never_raises_an_accuracy_and_leaves_chance_as_it_is() {
 fn k_doubles_up_to_the_largest_question_unless_scores_are_relative() {
     let questions = [3, 6].map(|size| vec![Sample { is_right: true, score: None, bytes: 0 }; size]);
     let sizes = |are_relative| {
-        Vec::from_iter(BestOfN::new("", &questions, are_relative).curve.iter().map(|point| (point.k, point.questions)))
+        Vec::from_iter(results_of(&questions, are_relative).curve.iter().map(|point| (point.k, point.questions)))
     };
     assert_eq!(sizes(false), [(1, 2), (2, 2), (4, 1), (6, 1)]);
     assert_eq!(sizes(true), [(1, 2), (6, 1)]);

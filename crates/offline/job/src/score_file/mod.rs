@@ -235,6 +235,17 @@ impl ScoreFile {
         manifest.write(&self.path)
     }
 
+    /// Refuses to replace a finished output that has other scores than a run with this header would write.
+    ///
+    /// # Errors
+    /// If it has.
+    pub fn check_finished(&self, header: &ScoreHeader) -> Result<()> {
+        let Some(manifest) = ScoreManifest::read(&self.path) else { return Ok(()) };
+        let Some(field) = first_changed_field(header, &manifest.header)? else { return Ok(()) };
+        let problem = format!("was scored with a different {}: choose another --output", field.name);
+        Err(Error::InconsistentSet { path: self.path.clone(), problem })
+    }
+
     /// Returns the manifest of the existing output, if a run with this header and these rows would write the same again.
     /// `accepted_length` is the number of tokens that its replicas hold.
     ///

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use self::rows::Questions;
 use super::args::Eval;
 use super::output::{EVALUATION_FILE, create_folder, markdown};
+use super::results::SCORES_FILE;
 use super::{print_grids, warn_of_rows};
 use crate::research::{check_inputs_outside, exit_code, write_json, write_text};
 use crate::score::{self, ConnectionPlan};
@@ -72,6 +73,11 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     let temporary;
     let folder = if let Some(folder) = &args.output {
         check_inputs_outside(&files, folder)?;
+        ensure!(
+            !folder.join(SCORES_FILE).exists(),
+            "{} has another benchmark: choose another --output",
+            folder.display()
+        );
         create_folder(folder)?;
         folder
     } else {
@@ -106,8 +112,12 @@ fn compare(args: &Eval) -> Result<ExitCode> {
     {
         let mut differences = Vec::new();
         for other in others {
-            let problem =
-                || format!("{} and {} have other samples, or another order of questions", best.model, other.model);
+            let problem = || {
+                format!(
+                    "{} and {} have other samples: evaluate both with the same rows and labels",
+                    best.model, other.model
+                )
+            };
             differences.push((other.model.as_str(), best.compare(other).with_context(problem)?));
         }
         grids.push(evaluate::differences(&best.model, &differences));
@@ -156,12 +166,12 @@ impl Evaluation {
 
     fn of_scores(model: &str, path: PathBuf, args: &Eval) -> Result<Self> {
         let file = FinishedFile::open(path);
-        let Questions { samples, are_relative, bad_rows } = Questions::read(&file, args)?;
+        let Questions { list, are_relative, bad_rows } = Questions::read(&file, args)?;
         warn_of_rows(&bad_rows, "could not be used");
 
         Ok(Self {
             benchmark: SAMPLES.to_owned(),
-            results: BestOfN::new(model, &samples, are_relative),
+            results: BestOfN::new(model, &list, are_relative),
             reward_digest: file.reward_digest().map(str::to_owned),
             bad_rows,
         })

@@ -6,18 +6,19 @@ use std::path::PathBuf;
 use anyhow::{Result, bail, ensure};
 use conversation::{ColumnNames, Conversations, Message, StoredResult};
 use curate::{GroupKey, RowResponses};
-use evaluate::Sample;
+use evaluate::{Question, Sample};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, BadRows, Row, Rows};
 
 use crate::research::eval::args::Eval;
 use crate::research::first_problem;
 
+const RESPONSE_NAMES: [&str; 2] = ["response", "completion"];
+
 /// The samples of a file.
 #[derive(Default)]
 pub(super) struct Questions {
-    /// The samples of each question, in the order of their first rows.
-    pub(super) samples: Vec<Vec<Sample>>,
+    pub(super) list: Vec<Question>,
     /// True if scores only compare the responses of a row, which is then a question of its own.
     pub(super) are_relative: bool,
     pub(super) bad_rows: BadRows,
@@ -32,30 +33,32 @@ impl Questions {
         let mut positions = BTreeMap::new();
 
         for row in scored.rows()? {
-            let (row, (prompt, samples)) = match row?.and_then(|row| Ok((row.clone(), read_row(&row, &scored, label)?)))
-            {
-                Ok(read) => read,
-                Err(bad_row) => {
-                    questions.bad_rows.add(bad_row);
-                    continue;
-                }
-            };
+            let row = row?.and_then(|row| with_response(row, &scored.names));
+            let (row, key, question) =
+                match row.and_then(|row| read_row(&row, &scored, label).map(|(key, question)| (row, key, question))) {
+                    Ok(read) => read,
+                    Err(bad_row) => {
+                        questions.bad_rows.add(bad_row);
+                        continue;
+                    }
+                };
 
             let is_relative = file.has_relative_scores() || RowResults::new(&row).has_pair_verdict();
             questions.are_relative |= is_relative;
-            let next = questions.samples.len();
-            let position = if is_relative { next } else { *positions.entry(prompt).or_insert(next) };
-            if position == next {
-                questions.samples.push(Vec::new());
+            let next = questions.list.len();
+            let position = if is_relative { next } else { *positions.entry(key).or_insert(next) };
+            match questions.list.get_mut(position) {
+                Some(earlier) => earlier.samples.extend(question.samples),
+                None => questions.list.push(question),
             }
-            questions.samples[position].extend(samples);
         }
 
-        let Self { samples, bad_rows, .. } = &questions;
-        ensure!(!samples.is_empty(), "no row has labelled samples with scores{}", first_problem(bad_rows));
-        ensure!(samples.iter().flatten().any(|sample| sample.score.is_some()), "no response has a score");
+        let Self { list, bad_rows, .. } = &questions;
+        ensure!(!list.is_empty(), "no row has labelled samples with scores{}", first_problem(bad_rows));
+        let mut samples = list.iter().flat_map(|question| &question.samples);
+        ensure!(samples.any(|sample| sample.score.is_some()), "no response has a score");
         ensure!(
-            samples.iter().any(|samples| samples.len() > 1),
+            list.iter().any(|question| question.samples.len() > 1),
             "no prompt has several responses, so there is nothing to pick from: give each row a list in responses, or \
              repeat its prompt in several rows"
         );
@@ -81,8 +84,21 @@ pub(super) fn check_labels(files: &[PathBuf], args: &Eval) -> Result<()> {
     bail!("no row has labelled samples{}", first_problem(&bad_rows))
 }
 
+/// Replaces a response that is null, as after a failed generation, by an empty text. The row still has no score.
+fn with_response(row: Row, names: &ColumnNames) -> Result<Row, BadRow> {
+    let renamed = names.pairs.iter().filter(|(name, _)| RESPONSE_NAMES.contains(&name.as_str()));
+    let mut columns = renamed.map(|(_, column)| column.as_str()).chain(RESPONSE_NAMES);
+    let is_null = |column: &&str| row.columns().any(|known| known == *column) && row.present_json(column).is_none();
+    match columns.find(is_null) {
+        Some(column) if Conversations::from_row(&row, names).inputs.is_empty() => {
+            Row::parse(row.place().clone(), row.with_columns(&[(column, "".into())]).into_bytes())
+        }
+        _ => Ok(row),
+    }
+}
+
 /// Returns the key of a row's prompt, and its samples.
-fn read_row(row: &Row, file: &ScoredFile<'_>, label: &str) -> Result<(GroupKey, Vec<Sample>), BadRow> {
+fn read_row(row: &Row, file: &ScoredFile<'_>, label: &str) -> Result<(GroupKey, Question), BadRow> {
     let columns = RowResults::new(row);
     let results = columns.read()?;
     if columns.lacks_input() {
@@ -107,7 +123,7 @@ fn read_row(row: &Row, file: &ScoredFile<'_>, label: &str) -> Result<(GroupKey, 
         let score = results.get(index).and_then(|result| result.score).or(fallback);
         samples.push(Sample { is_right, score, bytes: messages.iter().flatten().map(Message::bytes).sum() });
     }
-    Ok((prompt.prompt_key(), samples))
+    Ok((prompt.prompt_key(), Question { id: prompt.prompt_id(), samples }))
 }
 
 /// Returns the label of each conversation.
@@ -122,7 +138,9 @@ fn read_labels(row: &Row, column: &str, conversations: &Conversations) -> Result
     match numbers.len() {
         0 => return Err(row.error(format!("no value for --label: {}", row.missing(column).problem))),
         count if count != responses => {
-            return Err(row.error(format!("{expected} for each of {responses} responses, but has {count}")));
+            return Err(
+                row.error(format!("{expected} for each of {responses} responses, but its number of values is {count}"))
+            );
         }
         _ => {}
     }

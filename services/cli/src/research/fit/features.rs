@@ -97,7 +97,8 @@ impl Origin {
         let digests = score::block_on(async { ConnectionPlan::new(scoring, model)?.served_digests().await })?;
         if digests.is_empty() {
             tracing::warn!(
-                "cannot check that the gateway has the weights of --model: that needs an API key with --manages-models"
+                "cannot check that the gateway has the weights of --model: that needs an API key with --manages-models; \
+                 if it has others, delete --output, because later fits reuse these features"
             );
         }
         for digest in digests {

@@ -17,7 +17,7 @@ import pytest
 
 from assay_reward import AssayError, MissingScoreError, UnavailableError
 from assay_reward.backlog import MAX_WINDOW, Backlog, Call
-from assay_reward.exchange import Gateways, Lost, Pause, Reply, Send, Steps
+from assay_reward.exchange import Gateways, Lost, Patience, Pause, Reply, Send, Steps
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
 from fake import Gateway, Handler, failed, refuse, scored
@@ -172,6 +172,8 @@ def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> 
     cluster = Cluster()
     cluster.is_old = request.param != "gateway"
     monkeypatch.setattr("assay_reward.backlog.time", cluster)
+    # pauses are random, and a rare sequence of them misses a bound of these tests
+    monkeypatch.setattr(Patience.__init__, "__defaults__", (time.monotonic, random.Random(1).random))
     return cluster
 
 

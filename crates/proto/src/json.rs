@@ -4,7 +4,7 @@
 pub const MAX_ITEM_JSON_BYTES: usize = 32 << 20;
 
 /// Memory of a `serde_json::Value` whose objects keep their order.
-const VALUE_BYTES: usize = 72;
+pub const VALUE_BYTES: usize = 72;
 /// Memory of a key, with its hash and its allocation.
 const KEY_BYTES: usize = 64;
 /// Memory of a list or an object that is not empty. It begins with room for four values.

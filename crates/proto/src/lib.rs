@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub use prost::{DecodeError, Message};
 
-pub use self::json::{MAX_ITEM_JSON_BYTES, estimate_json_bytes};
+pub use self::json::{MAX_ITEM_JSON_BYTES, VALUE_BYTES, estimate_json_bytes};
 pub use self::memory::estimate_decoded_bytes;
 
 /// Declares a module with the types that are generated from a package of `proto/`.

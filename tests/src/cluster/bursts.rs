@@ -29,8 +29,8 @@ struct BurstClient {
     tls: Option<TlsConnector>,
 }
 
-/// Maximum number of rollouts whose bodies fit into the memory of a tenant.
-const MAX_READ_ROLLOUTS: usize = 512;
+/// Maximum number of rollouts that fit into the memory of a tenant, each with its body and its parsed text.
+const MAX_READ_ROLLOUTS: usize = 1024;
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl BurstClient {
@@ -75,7 +75,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     assert_eq!(asleep.status, Some(0), "{}", asleep.stderr);
 
     // most bytes are in a field that costs no time to tokenize
-    let padding = "x".repeat(32 << 10);
+    let padding = "x".repeat(64 << 10);
     // on a busy machine, the large burst outlasts the default timeouts of these routes
     let query = fuzz::by_depth("", "?timeout=900");
     let rollouts = [
@@ -134,4 +134,43 @@ async fn a_burst_waits_for_a_sleeping_model_in_bounded_memory() {
     let url = format!("https://{}", up.endpoint);
     check_burst(&up, Some(Arc::new(config).into()), &["--endpoint", &url, "--ca", authority.ca().to_str().unwrap()])
         .await;
+}
+
+/// Returns the number of these calls that a gateway queues in 2 MiB, once that is at least `least`.
+async fn queued_calls(path: &str, body: fn(usize) -> serde_json::Value, least: usize) -> usize {
+    const CALLS: usize = 160;
+
+    let settings = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(settings.path(), "[limits]\nmessage = '1MiB'\nqueue_bytes = '4MiB'\n").unwrap();
+    let flags = ["--threads", "1", "--config", settings.path().to_str().unwrap()];
+    let up = UpServer::start(&golden(MODEL), &flags);
+    let asleep = assay(&["models", "sleep", "--endpoint", &up.url()], b"");
+    assert_eq!(asleep.status, Some(0), "{}", asleep.stderr);
+
+    let client = BurstClient { address: up.endpoint.clone(), tls: None };
+    let mut calls = JoinSet::new();
+    for index in 0..CALLS {
+        let (client, request) = (client.clone(), request(path, "default", &body(index)));
+        calls.spawn(async move { while client.clone().send(request.clone()).await.starts_with("HTTP/1.1 429") {} });
+    }
+
+    let held = || up.held_conversations();
+    wait_until(path, ARRIVAL_TIMEOUT, || held() >= least && held() + metric(&up, "assay_waiting_messages") == CALLS);
+    held()
+}
+
+/// With the reservation for the worst JSON, 3 bodies of 80 KiB would fit, 64 of 4 KiB, or 16 of 16 KiB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tokenized_call_holds_the_memory_that_it_has_taken() {
+    let dropped = |index| {
+        let response = format!("<think>{}</think>{index}", "so. ".repeat(20 << 10));
+        json!({ "items": [{ "prompt": "Why?", "response": response }], "options": { "reasoning": "drop" } })
+    };
+    assert!(queued_calls("/assay/v1/score?timeout=900", dropped, 15).await <= 25, "only the text");
+
+    let digits = |index| json!({ "items": [{ "text": format!("{index}{}", ",7".repeat(2 << 10)) }] });
+    assert!(queued_calls("/assay/v1/score?timeout=900", digits, 70).await <= 85, "also a token for each byte");
+
+    let ids = |index| json!({ "input": ([vec![index], vec![500; 4 << 10]].concat()) });
+    assert!(queued_calls("/classify?timeout=900", ids, 32).await <= 43, "the body, the ids and their copy");
 }

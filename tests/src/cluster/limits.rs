@@ -306,17 +306,11 @@ impl RequestKind {
             let is_waiting = connection.read(&mut answer).is_err();
             assert!(is_waiting, "{}: {}", self.name, String::from_utf8_lossy(&answer));
             // the gauge may still show the small item that was scored first
-            held_sequences(up) > 4
+            up.held_conversations() > 4
         });
-        assert_eq!(held_sequences(up), self.sequences, "{}", self.name);
+        assert_eq!(up.held_conversations(), self.sequences, "{}", self.name);
         longest
     }
-}
-
-fn held_sequences(up: &UpServer) -> usize {
-    let (_, metrics) = up.get("/metrics");
-    let lines = metrics.lines().filter(|line| line.starts_with("assay_gateway_held_conversations"));
-    lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
 }
 
 // === tests ===

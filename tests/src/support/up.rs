@@ -80,6 +80,13 @@ impl UpServer {
         ticks.map(|ticks| Duration::from_millis(10 * ticks.parse::<u64>().unwrap())).sum()
     }
 
+    /// Returns the number of conversations or questions in its queues.
+    pub(crate) fn held_conversations(&self) -> usize {
+        let (_, metrics) = self.get("/metrics");
+        let lines = metrics.lines().filter(|line| line.starts_with("assay_gateway_held_conversations"));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<usize>().unwrap()).sum()
+    }
+
     fn memory(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let size = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();

@@ -5,6 +5,8 @@
 //! - a gRPC message: its length prefix
 //! - a plain body: its `content-length`
 //! - a compressed body or message: the maximum size that it may decompress to
+//!
+//! A plain body gets enough for the worst JSON of its size. Its handler may return what it does not need.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -67,6 +69,12 @@ struct ReservationState {
     permit: Mutex<Option<Permit>>,
     /// The end of the wait for memory, if the handler has chosen one.
     deadline: OnceLock<Instant>,
+}
+
+/// A body with the reservation for its own bytes.
+struct ReservedBytes {
+    bytes: Bytes,
+    _permit: Option<Permit>,
 }
 
 /// Counts a message in the gauge of those that wait for memory.
@@ -266,8 +274,27 @@ impl BodyReservation {
         self.0.permit.lock().take()
     }
 
+    /// Gives a body its own part of the reservation, which is released as soon as the body is dropped.
+    pub fn split_for(&self, bytes: Bytes) -> Bytes {
+        let permit = self.0.permit.lock().as_mut().map(|permit| permit.split(bytes.len()));
+        Bytes::from_owner(ReservedBytes { bytes, _permit: permit })
+    }
+
+    /// Reduces the reservation to this many bytes.
+    pub fn shrink(&self, bytes: usize) {
+        if let Some(permit) = &mut *self.0.permit.lock() {
+            permit.shrink(bytes);
+        }
+    }
+
     fn put(&self, permit: Permit) {
         *self.0.permit.lock() = Some(permit);
+    }
+}
+
+impl AsRef<[u8]> for ReservedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

@@ -297,7 +297,7 @@ impl Drop for PendingPermit {
 
 impl Permit {
     /// Reduces the reservation to this many bytes.
-    pub(super) fn shrink(&mut self, bytes: usize) {
+    pub fn shrink(&mut self, bytes: usize) {
         drop(self.split(self.bytes.saturating_sub(bytes)));
     }
 

@@ -4,7 +4,7 @@
 //! A request fails unless each conversation has a score, or the substitute that the caller has asked for.
 
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 use std::{iter, mem};
 
@@ -36,7 +36,8 @@ use super::template::{Template, need_own_template, parse_foreign_rollout, reads_
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{
-    Answer, CallAnswers, CallOptions, Caller, NamedReward, ScoreInput, StageTimes, TokenizedText, advise_substitutes,
+    Answer, BodyMemory, CallAnswers, CallOptions, Caller, NamedReward, ScoreInput, StageTimes, TokenizedText,
+    advise_substitutes,
 };
 
 /// A request of a dialect.
@@ -49,6 +50,7 @@ pub(crate) struct DialectRequest {
     pub(crate) address: Result<Address, Problem>,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
+    pub(crate) body_memory: Weak<BodyMemory>,
     /// Time that the body has taken to get memory and to arrive. It counts against the timeout.
     pub(crate) body_wait: Duration,
     /// Set if the request asks for the texts and tokens that the model reads, instead of scores.
@@ -123,6 +125,7 @@ impl DialectRequest {
             address: Ok(Address::default()),
             headers,
             body: Bytes::new(),
+            body_memory: Weak::new(),
             body_wait: Duration::ZERO,
             explain: None,
         }
@@ -256,7 +259,8 @@ impl DialectRequest {
     pub(crate) fn caller(&self) -> Result<Caller, Problem> {
         let timeout = self.chosen_timeout()?;
         let caller = self.state.scoring.caller(&self.headers, timeout.or(self.clients.wait_timeout))?;
-        Ok(Caller { has_chosen_timeout: timeout.is_some(), ..caller.after_waiting(self.body_wait) })
+        let body_memory = Weak::clone(&self.body_memory);
+        Ok(Caller { has_chosen_timeout: timeout.is_some(), body_memory, ..caller.after_waiting(self.body_wait) })
     }
 
     /// Returns the reward that the URL names, or the only one.

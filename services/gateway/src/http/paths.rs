@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use proto::v1::ProblemCode;
@@ -171,15 +171,15 @@ async fn handle(
         uri: parts.uri,
         headers: parts.headers,
         body: Bytes::new(),
+        body_memory: Weak::new(),
         body_wait: Duration::ZERO,
         explain,
     };
     let deadline = memory_deadline(&head);
-    if let Some(reservation) = parts.extensions.get::<BodyReservation>() {
-        reservation.wait_until(deadline);
-    }
+    let reservation = parts.extensions.get::<BodyReservation>().cloned().unwrap_or_default();
+    reservation.wait_until(deadline);
     let body = match read_body(body, &state.scoring).await {
-        Ok(body) => body,
+        Ok(body) => reservation.split_for(body),
         Err(problem) if problem.code == ProblemCode::QueueFull => return head.clients.error_response(&problem),
         Err(problem) => return candidates[0].route.clients.error_response(&problem),
     };
@@ -190,8 +190,10 @@ async fn handle(
     let short_body = if body.len() <= MAX_TRIAL_BYTES { body.clone() } else { Bytes::new() };
     let response = async {
         large_calls::report_size(body.len()).await;
-        let _json_memory = state.scoring.reserve_json(&head.headers, &body, deadline).await?;
-        (route.handler)(DialectRequest { dialect, clients, body, body_wait: received.elapsed(), ..head }).await
+        let memory = state.scoring.reserve_json(reservation, &head.headers, &body, deadline).await?;
+        let body_memory = Arc::downgrade(&memory);
+        let body_wait = received.elapsed();
+        (route.handler)(DialectRequest { dialect, clients, body, body_memory, body_wait, ..head }).await
     };
     let result = state.scoring.call(route.path, response).await;
     result.unwrap_or_else(|mut problem| {

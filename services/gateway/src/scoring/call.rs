@@ -222,7 +222,7 @@ impl ScoringService {
     ) -> Result<(FinishedDraft, StageTimes), Problem> {
         let mut retries = 0;
         loop {
-            let (draft, times) = self.score_once(caller, options, Arc::clone(inputs), lane).await?;
+            let (draft, times) = self.score_once(caller, options, inputs, lane).await?;
             if retries == MAX_VERSION_RETRIES || !draft.has_several_versions(options.model.served_version().as_ref()) {
                 return Ok((draft, times));
             }
@@ -278,11 +278,16 @@ impl ScoringService {
         &self,
         caller: &Caller,
         options: &ModelOptions,
-        inputs: Arc<[ScoreInput]>,
+        inputs: &Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<(FinishedDraft, StageTimes), Problem> {
         let model = &options.model;
-        let mut draft = self.encode_inputs(caller, options, inputs, lane.id).await?;
+        let mut draft = self.encode_inputs(caller, options, Arc::clone(inputs), lane.id).await?;
+        if let Some(memory) = caller.body_memory.upgrade()
+            && let Some(token_bytes) = lane.add_token_bytes(draft.token_bytes())
+        {
+            memory.shrink(inputs, token_bytes);
+        }
         metrics::record_stage(&model.name, RequestStage::Tokenize, caller.received.elapsed());
         let (hits, misses) = model.encoder.cache_hits_and_misses();
         metrics::set_prompt_cache(&model.backend.name, hits, misses);

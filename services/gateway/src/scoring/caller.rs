@@ -1,6 +1,6 @@
 //! The caller of a request: its tenant, deadline and trace.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dispatch::TenantId;
@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::Span;
 
 use super::ScoringService;
+use super::body_memory::BodyMemory;
 use crate::headers::percent_encoded;
 use crate::problem::Problem;
 use crate::runner::Renewal;
@@ -46,6 +47,8 @@ pub(crate) struct Caller {
     pub(crate) is_probe: bool,
     /// True for a check, whose work has a small weight.
     pub(crate) is_check: bool,
+    /// The memory of its HTTP body. The reference is weak, because checks outlive the call.
+    pub(crate) body_memory: Weak<BodyMemory>,
 }
 
 /// Length of a trace context.
@@ -109,6 +112,7 @@ impl Caller {
             run: percent_encoded(headers, proto::RUN_KEY).as_deref().and_then(RunName::new),
             is_probe: headers.get(proto::PROBE_KEY).is_some_and(|value| value != "0" && value != "false"),
             is_check: false,
+            body_memory: Weak::new(),
         })
     }
 

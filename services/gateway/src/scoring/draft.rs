@@ -17,6 +17,7 @@ use super::caller::Caller;
 use super::model::Model;
 use super::readout::check_offered;
 use super::scorer::{EncodedInput, Scorer, UnscoredItem};
+use super::size::TOKEN_BYTES;
 use super::slot::{AnswerSlot, PendingAnswer};
 use crate::problem::Problem;
 use crate::runs::Outline;
@@ -72,6 +73,11 @@ impl Draft {
         self.answers.push(encoded.answers);
         self.tallies.push(encoded.tally);
         self.outlines.push(outlines);
+    }
+
+    /// Returns the memory of the token ids of its work.
+    pub(super) fn token_bytes(&self) -> usize {
+        self.work.iter().map(|work| work.item.stored_tokens() * TOKEN_BYTES).sum()
     }
 
     /// Takes the work, and fills in the cached scores of the version that is served. Returns the rest: conversations to

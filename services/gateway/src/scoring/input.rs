@@ -1,5 +1,6 @@
 //! Inputs to score, and the size of their texts.
 
+use std::iter;
 use std::sync::Arc;
 
 use conversation::{Content, Input, ItemError, Message, ReadOptions, Unread};
@@ -155,6 +156,20 @@ impl ScoreInput {
     pub(crate) fn check_memory(conversations: usize) -> Result<(), Problem> {
         let min_bytes = conversations.saturating_mul(CONVERSATION_BYTES);
         if min_bytes > MEMORY_LIMIT { Err(Problem::too_large(min_bytes)) } else { Ok(()) }
+    }
+
+    /// Returns the memory of its texts or token ids, in all readings.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let readings = iter::successors(self.content.as_deref().ok(), |input| input.fallback.as_deref());
+        readings.map(TextSizes::new).map(|sizes| sizes.prompt + sizes.all_responses).sum()
+    }
+
+    /// Returns the number of token ids that the caller has sent in place of a text.
+    pub(super) fn given_token_ids(&self) -> usize {
+        match self.content.as_deref() {
+            Ok(Input { content: Content::TokenIds(ids), .. }) => ids.len(),
+            _ => 0,
+        }
     }
 
     /// Returns true if there is nothing to tokenize.

@@ -25,7 +25,14 @@ pub(crate) struct CallLane {
 struct PartCosts {
     /// The index of this lane's part.
     index: usize,
-    all: Arc<Mutex<Vec<Cost>>>,
+    all: Arc<Mutex<Vec<PartCost>>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct PartCost {
+    quota: Cost,
+    /// The memory of its tokens; None until it is tokenized.
+    token_bytes: Option<usize>,
 }
 
 /// The lane of a stream.
@@ -86,7 +93,7 @@ impl CallLane {
 
     /// Passes its turn on to one lane for each part of a reward.
     pub(super) fn split(&self, parts: usize) -> Vec<Self> {
-        let costs = Arc::new(Mutex::new(vec![Cost::default(); parts]));
+        let costs = Arc::new(Mutex::new(vec![PartCost::default(); parts]));
         let parts = (0..parts).map(|index| Some(PartCosts { index, all: Arc::clone(&costs) }));
         let lanes = parts.map(|part| Self { turn: self.turn.as_ref().map(Turn::fork), part, ..*self }).collect();
         self.release_turn();
@@ -97,8 +104,16 @@ impl CallLane {
     pub(super) fn add_cost_of_part(&self, cost: Cost) -> Option<Cost> {
         let PartCosts { index, all } = self.part.as_ref()?;
         let mut costs = all.lock();
-        costs[*index] = cost;
-        costs.iter().copied().reduce(Cost::saturating_add)
+        costs[*index].quota = cost;
+        costs.iter().map(|part| part.quota).reduce(Cost::saturating_add)
+    }
+
+    /// Records the memory of its part's tokens, and returns that of the whole call; None until all parts are tokenized.
+    pub(super) fn add_token_bytes(&self, bytes: usize) -> Option<usize> {
+        let Some(PartCosts { index, all }) = &self.part else { return Some(bytes) };
+        let mut costs = all.lock();
+        costs[*index].token_bytes = Some(bytes);
+        costs.iter().map(|part| part.token_bytes).sum()
     }
 
     /// Waits for the earlier rows of the lane, at most until the deadline.

@@ -21,7 +21,7 @@
 //! | `model`, `backend` | one way to score with a set of weights, and those weights |
 //! | `encode`, `readout` | token ids, and the positions at which they are read |
 //! | `conversion`, `size` | the way of all inputs to the tokenizer threads, and the limits on their size |
-//! | `reservation` | the memory of parsed JSON and of the answers |
+//! | `body_memory`, `reservation` | the memory of a parsed body and of the answers |
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `slot`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
@@ -37,6 +37,7 @@
 mod answer;
 mod backend;
 mod blame;
+mod body_memory;
 mod cache;
 mod call;
 mod caller;
@@ -85,6 +86,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::answer::{Answer, CallAnswers, KeptCritique, StageTimes};
 pub(crate) use self::backend::Backend;
+pub(crate) use self::body_memory::BodyMemory;
 use self::cache::ScoreCache;
 pub(crate) use self::caller::Caller;
 use self::check_queue::CheckQueue;
@@ -169,7 +171,7 @@ impl ScoringService {
             accounts: Arc::clone(&runs.accounts),
             runs,
             tokenizers,
-            json_memory: Ledger::new(reservation::JSON_MEMORY),
+            json_memory: Ledger::new(body_memory::JSON_MEMORY),
             answer_memory: Ledger::new(reservation::ANSWER_MEMORY),
             cache: Arc::new(ScoreCache::new(limits.score_cache)),
             next_lane: AtomicU64::new(0),

@@ -1,18 +1,17 @@
-//! Reserves the memory of a call's parsed JSON and of its answers, until it is answered.
+//! Reserves the memory of a call's answers, until it is answered.
 //!
 //! The budget for bodies does not cover them: a rubric of some kilobytes has thousands of questions, and a word has a
 //! feature for each hidden unit. Without this, the rows that wait for the queue could take any amount of memory.
 //!
-//! Each has its own budget, and calls take them in the same order. In one budget, the calls of a burst would all hold a
-//! part and wait for more.
+//! Bodies, parsed JSON and answers each have their own budget, and calls take them in this order. In one budget, the
+//! calls of a burst would all hold a part and wait for more.
 
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
 use prompt::Steps;
-use runtime::axum::http::HeaderMap;
-use runtime::server::{Permit, Refused};
-use tokio::time::{Instant, timeout_at};
+use runtime::server::Permit;
+use tokio::time::timeout_at;
 
 use super::ScoringService;
 use super::caller::Caller;
@@ -29,11 +28,6 @@ use crate::tokenizers::MEMORY_LIMIT;
 pub(super) const ANSWER_MEMORY: usize = 2 * MEMORY_LIMIT;
 /// Bytes of answers that need no reservation, because the call itself takes about as much.
 const MAX_UNRESERVED_BYTES: usize = 4 << 10;
-
-/// Bytes for the parsed JSON of all HTTP bodies, likewise.
-pub(super) const JSON_MEMORY: usize = 2 * MEMORY_LIMIT;
-/// Parsed JSON up to this multiple of a body is covered by the reservation of the body.
-const MAX_UNRESERVED_JSON_FACTOR: usize = 4;
 
 /// Bytes of a part's score in an answer and in the response, with a long name.
 const PART_SCORE_BYTES: usize = 192;
@@ -58,31 +52,6 @@ fn result_bytes(size: InputSize) -> Option<usize> {
 }
 
 impl ScoringService {
-    /// Waits until the tenant of a request may hold its body as parsed JSON.
-    pub(crate) async fn reserve_json(
-        &self,
-        headers: &HeaderMap,
-        body: &[u8],
-        deadline: Instant,
-    ) -> Result<Option<Permit>, Problem> {
-        let weight = proto::estimate_json_bytes(body);
-        if weight <= MAX_UNRESERVED_BYTES + MAX_UNRESERVED_JSON_FACTOR * body.len() {
-            return Ok(None);
-        }
-
-        let refused = if weight > MEMORY_LIMIT {
-            Refused::TooHeavy { bytes: body.len(), weight }
-        } else {
-            let pending = self.json_memory.reserve_for_tenant(&self.accounts.memory_tenant(headers), weight);
-            match timeout_at(deadline, pending).await {
-                Ok(permit) => return Ok(permit),
-                Err(_) => Refused::Full,
-            }
-        };
-        refused.count();
-        Err(Problem::from(&refused))
-    }
-
     /// Waits until the caller's tenant may hold the answers to these inputs.
     pub(super) async fn reserve_answers(
         &self,

@@ -31,7 +31,7 @@ struct TenantHold {
     model: Option<String>,
 }
 
-const MESSAGES: [(WaitReason, &str); 8] = [
+const MESSAGES: [(WaitReason, &str); 9] = [
     (WaitReason::KeyRate, "a key has reached its rate limit: send less, or raise the limit"),
     (
         WaitReason::KeyBudget,
@@ -43,6 +43,10 @@ const MESSAGES: [(WaitReason, &str); 8] = [
     (WaitReason::Asleep, "the model is asleep until `assay models wake`"),
     (WaitReason::Loading, "the replicas are loading their weights"),
     (WaitReason::QueueFull, "the queue is full: send less at a time, or add replicas"),
+    (
+        WaitReason::MemoryFull,
+        "the gateway's memory for messages is full: if replicas are idle, raise limits.queue_bytes or add gateways",
+    ),
 ];
 
 /// Time for which a hold outlasts its call's wait, so that it has no gaps between calls.

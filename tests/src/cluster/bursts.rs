@@ -97,7 +97,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     assert!(impatient.starts_with("HTTP/1.1 503") && impatient.contains("no memory is free"), "{impatient}");
 
     beyond_short_wait.await;
-    wait_until("the wait has a name", ARRIVAL_TIMEOUT, || up.get("/metrics").1.contains(r#"reason="queue_full"} 1"#));
+    wait_until("the wait has a name", ARRIVAL_TIMEOUT, || up.get("/metrics").1.contains(r#"reason="memory_full"} 1"#));
     // `assay models wake` would poll with a time limit while the server reads the burst
     let awake = client.clone().send(request("/wake_up", "default", &json!({}))).await;
     assert!(awake.starts_with("HTTP/1.1 200"), "{awake}");

@@ -244,7 +244,7 @@ impl Accounts {
     pub(crate) fn record_memory_wait(&self, tenant: &str) {
         let tenant = if tenant.is_empty() { DEFAULT_TENANT } else { tenant };
         if tenant.len() <= MAX_TENANT_NAME_LEN {
-            self.waits.hold(tenant, None, v1::WaitReason::QueueFull, Duration::ZERO);
+            self.waits.hold(tenant, None, v1::WaitReason::MemoryFull, Duration::ZERO);
         }
     }
 

@@ -441,20 +441,20 @@ def test_a_stuck_row_in_a_steady_flow_ends_and_delays_no_other(cluster: Cluster,
 def test_a_batch_ends_with_its_first_timeout(gateway: Gateway, function: Any) -> None:
     gateway.score = lambda _: failed("unavailable")
     gateway.models[0]["replicas_ready"] = 0
-    prompts = list(map(str, range(5000)))
+    prompts = list(map(str, range(8000)))
     # on a busy machine, the gateway may not even answer in time
     with pytest.raises((MissingScoreError, UnavailableError)):
         asyncio.run(function(gateway.url, timeout=1)(prompts=prompts, completions=prompts))
-    assert '"4999"' not in json.dumps(gateway.calls)
+    assert '"7999"' not in json.dumps(gateway.calls)
 
 
 def test_a_large_batch_gets_its_fallback_rewards_after_one_timeout(gateway: Gateway) -> None:
     gateway.score = lambda _: failed("unavailable")
     gateway.models[0]["replicas_ready"] = 0
-    prompts = list(map(str, range(5000)))
+    prompts = list(map(str, range(8000)))
     reward = RewardFunction(gateway.url, timeout=4, missing=-9, on_outage="substitute")
     assert set(reward(prompts=prompts, completions=prompts)) == {-9}
-    assert '"4999"' not in json.dumps(gateway.calls)
+    assert '"7999"' not in json.dumps(gateway.calls)
 
 
 def test_a_call_waits_for_its_budget_while_the_admitted_ones_get_scores(cluster: Cluster) -> None:

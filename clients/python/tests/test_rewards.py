@@ -8,6 +8,7 @@ import importlib
 import json
 import math
 import sys
+import threading
 import types
 from collections import defaultdict
 from collections.abc import Callable
@@ -540,3 +541,18 @@ def test_all_processes_of_an_older_trl_log_the_same_names(judge: Gateway, monkey
     figures = logged(RewardFunction(), {"a": ["1", "1"]})
     assert math.isnan(figures["longest_wins"])
     assert "criteria/right" not in figures
+
+
+@pytest.mark.parametrize("function", [RewardFunction, AsyncRewardFunction])
+def test_a_batch_of_long_rollouts_is_under_way_at_once(gateway: Gateway, function: Any) -> None:
+    calls = 40
+    all_have_arrived = threading.Barrier(calls)
+
+    def score(text: str) -> dict[str, Any]:
+        all_have_arrived.wait(60)
+        return scored(text)
+
+    gateway.score = score
+    rewards = function()([str(index) for index in range(calls)], ["x" * BYTES] * calls)
+    assert len(asyncio.run(rewards) if asyncio.iscoroutine(rewards) else rewards) == calls
+    assert not all_have_arrived.broken

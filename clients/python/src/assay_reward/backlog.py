@@ -105,10 +105,10 @@ class Call(Patience):
 class Backlog:
     """The unfinished calls of a client to one model. It is forgotten with the last of them."""
 
-    def __init__(self, gateways: Gateways, max_requests: int | None, model: str | None = None) -> None:
+    def __init__(self, gateways: Gateways, max_requests: int, model: str | None = None) -> None:
         self.gateways = gateways
         self.progress = QueueProgress(model or gateways.options.get("model"))
-        self._max_requests = max_requests or MAX_WINDOW
+        self._max_requests = max_requests
         self._lock = threading.Lock()
         self._turns = OrderedDict[Call, Future[None]]()
         self._failure: Result | str | None = None

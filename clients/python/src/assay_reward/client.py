@@ -25,7 +25,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from . import exchange
-from .backlog import Backlog, Call
+from .backlog import MAX_WINDOW, Backlog, Call
 from .columns import KNOWN_FIELDS, is_missing
 from .connections import AsyncConnections, Connections, Pool, transport_defaults
 from .credentials import trim_key, without_key
@@ -232,8 +232,12 @@ class _Settings:
         key = (self, os.getpid(), loop, *map(options.get, ("model", "generation", "min_generation")))
         if backlog := _backlogs.get(key):
             return backlog
-        max_requests = self._transport["limits"].max_connections
-        return _backlogs.setdefault(key, Backlog(self._gateways, max_requests, options.get("model")))
+        return _backlogs.setdefault(key, Backlog(self._gateways, self._max_requests, options.get("model")))
+
+    @property
+    def _max_requests(self) -> int:
+        """The most requests that a backlog has under way."""
+        return int(self._transport["limits"].max_connections or MAX_WINDOW)
 
     def _run(
         self,

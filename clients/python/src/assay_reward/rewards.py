@@ -294,7 +294,9 @@ class Rewards:
         return {f"part_{name}": reward if score is None else score for name, score in scores.items()}
 
     def _arguments(self) -> dict[str, Any]:
-        return {"rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
+        # a trainer waits for the whole batch, so only the backlog limits its calls
+        calls = self.client._max_requests
+        return {"calls": calls, "rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
 
     def _groups(self, rows: Sequence[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""

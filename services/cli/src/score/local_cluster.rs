@@ -202,7 +202,9 @@ async fn serve_in_memory(gateway: Arc<Gateway>, stop: CancellationToken) -> Resu
 /// Returns the options of the gateway. Its queue holds enough items for the current and the next step, even if
 /// conversations are short.
 fn gateway_options(served: Vec<ServedModel>, step_tokens: usize, args: &ScoringArgs) -> Result<ServiceOptions> {
-    let replicas = args.replicas.count;
+    // each URL of an engine is a replica
+    let urls = served.iter().flat_map(|model| &model.engine).map(|engine| engine.endpoints.len()).sum();
+    let replicas = args.replicas.count.max(NonZeroUsize::new(urls).unwrap_or(NonZeroUsize::MIN));
     let stream_items = (2 * replicas.get() * step_tokens / MIN_CONVERSATION_TOKENS).clamp(256, 64 * 1024);
     let limits = ServiceLimits {
         queue_tokens: u64::MAX / 4,

@@ -45,6 +45,16 @@ fn the_groups_in_a_list_of_conversations_stay_at_one_url() {
 }
 
 #[test]
+fn few_groups_of_long_responses_keep_many_urls_busy() {
+    let shape = [200, 20_000];
+    let mut world = World::new(&[H200; 16], 1);
+    // the windows grow with the first answers
+    world.time("a", 8, shape);
+    let ratio = 16.0 * world.time("a", 8, shape) / H200.seconds(8 * group_tokens(shape));
+    assert!(ratio < 1.05, "{ratio:.2}");
+}
+
+#[test]
 fn a_stuck_question_costs_at_most_30_seconds() {
     for (urls, fault, token) in [1, 2, 4].into_iter().flat_map(|urls| {
         [(urls, Fault::Ignore, 0), (urls, Fault::Ignore, 127), (urls, Fault::Block, 0), (urls, Fault::Block, 100)]

@@ -1,7 +1,8 @@
 //! Chooses the next question for a server that has room.
 //!
 //! The conversations of a reward model's group follow the first one to its server, whose cache then has their prompt.
-//! A judge's questions do not, because a critique takes much longer than its prompt.
+//! A judge's questions do not, because a critique takes much longer than its prompt. Nor do long responses to a short
+//! prompt: they would wait for each other at one server while others are idle.
 
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ enum Fit {
 
 /// Time after which a question leaves its group for a server that has nothing else to do.
 const MAX_GROUP_WAIT: Duration = Duration::from_secs(1);
+/// A response follows its group if it is at most this many times as long as the prompt.
+const MAX_RESPONSE_RATIO: usize = 32;
 /// Number of questions that may wait for each other server. They are ahead of the fair queue.
 const MAX_WAITING_FOR_SERVER: usize = 64;
 /// The limits of a head start: about one group, without its prompt.
@@ -112,8 +115,12 @@ impl Backlog {
             let deadline = self.requests.get(&open.request).map_or(due_at, |request| request.expiry_after(due_at));
             return if fleet.may_retry(&open.history, server, due_at, deadline) { Fit::Suits } else { Fit::MustWait };
         }
+
+        let is_prompt_worth_waiting = open.question.tail.len() <= MAX_RESPONSE_RATIO * open.question.prefix.len();
         match open.group_server {
-            Some(other) if other != server && fleet.is_open(other) => Fit::PrefersOther(fleet.now.since(due_at)),
+            Some(other) if other != server && fleet.is_open(other) && is_prompt_worth_waiting => {
+                Fit::PrefersOther(fleet.now.since(due_at))
+            }
             _ => Fit::Suits,
         }
     }

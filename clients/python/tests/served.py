@@ -32,13 +32,21 @@ def binary() -> Path:
 class Assay:
     """`assay up` in its own process."""
 
-    def __init__(
-        self, log: Path, port: int = 0, model: Path = MODEL, judge: str = "", keys: Path | None = None
+    def __init__(  # noqa: PLR0913
+        self,
+        log: Path,
+        port: int = 0,
+        model: Path = MODEL,
+        judge: str = "",
+        keys: Path | None = None,
+        *,
+        config: Path | None = None,
     ) -> None:
         self.port, self.log = port or free_port(), log
         address = f"127.0.0.1:{self.port}"
         flags = ["--listen", address, "--http", "none", "--log", "info", *(["--judge", judge] if judge else [])]
         flags += ["--keys", str(keys)] if keys else []
+        flags += ["--config", str(config)] if config else []
         command: list[str | Path] = [
             binary(),
             "up",

@@ -129,7 +129,8 @@ class _Settings:
                 it starts again whenever the model computes a score for your tenant.
             tenant: the tenant to account the work to, if the API key does not determine it.
             mixed_fingerprints: allow scores of different weights or hardware in one group or run.
-            transport: arguments of `httpx2.HTTPTransport`: `verify`, `cert`, `proxy`, ... Proxies are used only if set
+            transport: arguments of `httpx2.HTTPTransport`: `verify`, `cert`, `proxy`, ... `verify` takes the path of a
+                CA's certificate, and `cert` the paths `(certificate, key)` of the client. Proxies are used only if set
                 here.
         """
         given = url or os.environ.get("ASSAY_URL", "")

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
+import ssl
 import sys
 import threading
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -19,8 +21,18 @@ from .watchdog import Watchdog
 
 CONNECT_SECONDS = 5.0
 MAX_SOCKET_SECONDS = 1e9
-# an unknown scheme, an unknown CA, and https on a plain port in the words of two versions of OpenSSL
-SETUP_ERRORS = ("UnsupportedProtocol", "certificate verify failed", "wrong version number", "record layer failure")
+SETUP_ERRORS = (
+    "UnsupportedProtocol",
+    "certificate verify failed",
+    # https on a plain port, in the words of two versions of OpenSSL
+    "wrong version number",
+    "record layer failure",
+    # the gateway requires a certificate, or refuses ours
+    "alert certificate",
+    "alert bad certificate",
+    "alert decrypt error",
+    "alert unknown ca",
+)
 # Detects a dead host behind a load balancer, where the watchdog reaches another one. The kernel closes a connection
 # after 13 s of silence, unless it still has data to deliver: then the watchdog sees its retransmissions.
 KEEP_ALIVE = [(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)] + [
@@ -38,6 +50,25 @@ def transport_defaults(urls: Sequence[str]) -> dict[str, Any]:
         "limits": httpx2.Limits(max_connections=100, keepalive_expiry=60),
         "socket_options": KEEP_ALIVE,
     }
+
+
+def _load_certificates(transport: Mapping[str, Any]) -> dict[str, Any]:
+    """Replaces the paths in `verify` and `cert` by an `SSLContext`. Clients keep the paths, which can be pickled."""
+    arguments = dict(transport)
+    verify = arguments["verify"]
+    cert = arguments.pop("cert", None)
+    try:
+        if isinstance(verify, str | os.PathLike):
+            cafile, capath = (None, verify) if os.path.isdir(verify) else (verify, None)
+            arguments["verify"] = ssl.create_default_context(cafile=cafile, capath=capath)
+        if cert:
+            context = httpx2.create_ssl_context(arguments["verify"], trust_env=arguments.get("trust_env", True))
+            context.load_cert_chain(*([cert] if isinstance(cert, str | os.PathLike) else cert))
+            arguments["verify"] = context
+    except OSError as error:
+        files = {"verify": verify, "cert": cert[:2] if isinstance(cert, tuple | list) else cert}  # without a password
+        raise ValueError(f"cannot read the certificates in `transport`, {files}: {error}") from error
+    return arguments
 
 
 class Pool:
@@ -61,6 +92,7 @@ class Connections:
     """Connections for threads. A blocked request is aborted by shutting its socket down."""
 
     def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
+        transport = _load_certificates(transport)
         self._http = httpx2.Client(transport=httpx2.HTTPTransport(**transport))
         self._gateways = gateways
         self._watchdog = Watchdog(url, gateways, transport, self.abort)
@@ -97,6 +129,7 @@ class AsyncConnections:
     """Connections for the running event loop. A request is aborted by cancelling its task."""
 
     def __init__(self, url: str, gateways: Gateways, transport: Mapping[str, Any]) -> None:
+        transport = _load_certificates(transport)
         self._transport = httpx2.AsyncHTTPTransport(**transport)
         self._http = httpx2.AsyncClient(transport=self._transport)
         self._gateways = gateways

@@ -528,7 +528,8 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         if isinstance(reply, Lost) and reply.is_setup_error and not gateways.has_answered:
             usable_urls.discard(url)
         if not usable_urls:
-            raise UnavailableError(f"{failure}; check the URL's scheme (http or https), and `verify` in `transport`")
+            advice = "check the URL's scheme (http or https), and `verify` and `cert` in `transport`"
+            raise UnavailableError(f"{failure}; {advice}")
         if answer.after:
             refusals.append(replace(answer, why=failure))
 

@@ -16,6 +16,7 @@ use std::time::Duration;
 use ::shard::HostedModel;
 use anyhow::{Context as _, Result};
 use runtime::axum::Router;
+use runtime::net::is_loopback;
 use runtime::server::ConnectionLimits;
 use runtime::telemetry::{self, Guard, Telemetry};
 use runtime::{Ended, Health, Metrics, Network, Shutdown, descriptors, http};
@@ -113,6 +114,13 @@ impl ServiceProcess {
             .await
             .with_context(|| format!("cannot listen on {address} for health and metrics (--http)"))?;
         tracing::info!(address = listener.address(), "http");
+        if !is_loopback(listener.address()) {
+            tracing::warn!(
+                "anyone who can reach the admin port {} can read the metrics, which may name tenants: limit access to it \
+                 with a firewall (docs/security.md)",
+                listener.address()
+            );
+        }
 
         let routes = http::admin(self.metrics.clone(), health.clone()).merge(extra_routes);
         let server = network.server(ConnectionLimits::default()).serve(listener, routes, CancellationToken::new());

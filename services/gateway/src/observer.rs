@@ -237,12 +237,17 @@ impl Observer {
         let vanished_gateways = self.runs.statistics.peers().vanished_gateways();
         let RunRows { usage, named } = self.runs.rows(&is_visible, &self.served_generations());
 
+        // an outage, which concerns no single tenant, stays recorded for a moment after a replica has become ready
+        let is_ready = |name: &str| models.iter().any(|model| model.name == name && model.replicas_ready > 0);
+        let mut waits = self.accounts.waits.list(&is_visible);
+        waits.retain(|wait| !(wait.tenant.is_empty() && is_ready(&wait.model)));
+
         v1::GetStatusResponse {
             gateway: self.gateway.to_string(),
             models,
             rewards: self.rewards().filter_map(|reward| reward.status()).collect(),
             replicas,
-            waits: self.accounts.waits.list(&is_visible),
+            waits,
             warnings: v1::Warning::messages(&warning_details),
             warning_details,
             budgets: self.accounts.budgets(&is_visible),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch::ReplicaView;
 use proto::v1::WaitReason;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::replicas::RegistryFacts;
 use crate::scoring::Backend;
@@ -50,9 +50,8 @@ impl OutageMonitor {
             if let Ok(Err(_)) = timeout(CHECK_INTERVAL, changes.changed()).await {
                 return;
             }
-            if changes.borrow().ready == 0 {
-                sleep(SETTLE_TIME).await;
-            }
+            // a ready replica ends the outage at once
+            let _ = timeout(SETTLE_TIME, changes.wait_for(|serving| serving.ready > 0)).await;
         }
     }
 

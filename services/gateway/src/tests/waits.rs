@@ -45,6 +45,17 @@ async fn an_outage_has_the_reason_that_the_registry_shows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_status_with_a_ready_replica_names_no_outage() {
+    let (cluster, _) = TestCluster::start(&[]).await;
+    until_reasons(&cluster.observer, &[WaitReason::NoReplica]).await;
+
+    let mut fake = cluster.fake("a").await;
+    fake.announce().await;
+    cluster.until(|_, ready| ready == 1).await;
+    assert_eq!(cluster.observer.status().await.waits, []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_gateway_is_cut_off_only_while_another_one_reaches_a_replica() {
     let (cluster, mut fakes) = TestCluster::start(&["a"]).await;
     let isolated = Gateway::start(options(), cluster.memory.registry(), Network::memory()).unwrap();

@@ -25,6 +25,8 @@ pub(crate) struct HeldVersion {
     /// The reason why it cannot be loaded or served.
     pub(crate) problem: Option<String>,
     pub(crate) check: FileCheck,
+    /// True if its ranks have loaded it, and wait for one that is missing.
+    pub(crate) lacks_rank: bool,
 }
 
 /// A version that replicas hold or load.
@@ -74,7 +76,10 @@ impl Observed {
             let problems: Vec<_> = problems.chain(refusal).cloned().collect();
             version.problems.extend(problems.iter().map(|problem| format!("{}: {problem}", replica.name)));
 
-            let held = HeldVersion { is_ready, problem: problems.into_iter().next(), check: file_check(replica) };
+            let problem = problems.into_iter().next();
+            let lacks_rank =
+                problem.is_none() && !replica.is_loading() && replica.ranks.len() < replica.world_size as usize;
+            let held = HeldVersion { is_ready, problem, check: file_check(replica), lacks_rank };
             by_replica.entry(first_rank.configured_replica.clone()).or_default().insert(generation, held);
         }
         Self { served, versions, replicas: by_replica }
@@ -90,6 +95,12 @@ impl Observed {
         let is_in_record = record.source_of(generation).is_some();
         let is_loaded_later = self.versions.get(&generation).is_some_and(|version| version.is_loaded_later);
         !is_in_record && (is_loaded_later || record.unloaded.contains(&generation))
+    }
+
+    /// Returns true if a replica holds only this generation, and cannot serve it because a rank is missing.
+    pub(crate) fn lacks_rank(&self, replica: &str, generation: u64) -> bool {
+        let is_incomplete = |(held, version): (&u64, &HeldVersion)| *held == generation && version.lacks_rank;
+        self.replicas.get(replica).is_some_and(|versions| versions.iter().all(is_incomplete))
     }
 
     pub(crate) fn is_ready(&self, generation: u64) -> bool {
@@ -117,7 +128,7 @@ pub(crate) fn replacement_states(
     let mut states = BTreeMap::new();
     for (name, versions) in &observed.replicas {
         let has_old = versions.get(&replaced).is_some_and(|held| held.is_ready);
-        let HeldVersion { is_ready, problem, check } = versions.get(&generation).cloned().unwrap_or_default();
+        let HeldVersion { is_ready, problem, check, .. } = versions.get(&generation).cloned().unwrap_or_default();
         states.insert(name.clone(), ReplacementState { has_old, has_new: is_ready, problem, check });
     }
     states

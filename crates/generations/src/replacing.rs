@@ -88,7 +88,11 @@ fn next_step(
 /// ready first.
 fn advance(record: &mut ModelRecord, observed: &Observed, unchanged_for: Duration) -> Option<ModelChange> {
     let (generation, replaced) = changing_generations(record)?;
-    let states = replacement_states(generation, replaced, observed);
+    let mut states = replacement_states(generation, replaced, observed);
+    if record.replacement.is_none() {
+        // after the promotion, a replica that has lost a rank counts as gone, like one that has lost all
+        states.retain(|name, _| !observed.lacks_rank(name, generation));
+    }
 
     let step = next_step(record, &states, unchanged_for);
     let is_failure = matches!(step, ReplacementStep::GiveUp(_)) && states.values().any(|state| state.problem.is_some());

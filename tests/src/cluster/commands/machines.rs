@@ -16,7 +16,7 @@ use crate::cluster::promotion::doubled_checkpoint;
 use crate::support::assay::{CommandOutput, assay, wait_until};
 use crate::support::up::get;
 
-/// The gateways and the shards of a cluster. Each shard is a replica.
+/// The gateways and the shards of a cluster.
 pub(super) struct Machines {
     pub(super) gateways: Vec<MachineProcess>,
     pub(super) shards: Vec<MachineProcess>,
@@ -72,6 +72,15 @@ impl Machines {
     pub(super) fn add_named_shard(&mut self, name: &str, lease: Duration) {
         let command = format!("shard --replica {name} --threads 1 --max-batch-tokens {STEP_TOKENS}");
         self.shards.push(MachineProcess::start(name, &command, &registry_settings(&self.etcd, lease)));
+    }
+
+    /// Starts a replica with two ranks, each in a process of its own.
+    pub(super) fn add_split_replica(&mut self, name: &str, lease: Duration) {
+        for ranks in ["0..1", "1..2"] {
+            let flags = format!("--tensor-parallel 2 --ranks {ranks} --threads 1 --max-batch-tokens {STEP_TOKENS}");
+            let command = format!("shard --replica {name} {flags}");
+            self.shards.push(MachineProcess::start(name, &command, &registry_settings(&self.etcd, lease)));
+        }
     }
 
     /// Starts a gateway, and waits until it listens.

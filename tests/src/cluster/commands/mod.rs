@@ -141,6 +141,44 @@ async fn waits_end_with_their_reason_or_their_time_and_survive_a_gateway() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn wake_returns_and_names_a_replica_that_lacks_a_rank() {
+    let etcd = EtcdCluster::start(1).await;
+    let mut machines = Machines::start(&etcd, 1, 1, LONG_LEASE);
+    machines.add_split_replica("a", LONG_LEASE);
+    machines.add_split_replica("b", LONG_LEASE);
+    machines.until_held(&[(1, 3)]);
+    machines.add_weights("new");
+
+    // `wake` knows only the replicas that have registered again, so it is repeated
+    let wake = |machines: &Machines, generation: u64| {
+        until("wake names the missing ranks", || {
+            let woken = machines.models("wake --timeout 2m");
+            assert_eq!(woken.status, Some(0), "{}", woken.stderr);
+            assert!(woken.stdout.contains(&format!("generation {generation} is served")), "{}", woken.stdout);
+            let names = |replica: &str, rank: u32| {
+                let reason = format!("does not serve: no worker has claimed rank {rank}");
+                woken
+                    .stderr
+                    .lines()
+                    .any(|line| line.contains(&format!("the replica {replica}")) && line.contains(&reason))
+            };
+            names("a", 1) && names("b", 0)
+        });
+    };
+    assert_eq!(machines.models("sleep").status, Some(0));
+    machines.shards[2].process.signal("KILL");
+    machines.shards[3].process.signal("KILL");
+    wake(&machines, 1);
+
+    // the weights that were replaced during a sleep stay, too
+    assert_eq!(machines.models("sleep").status, Some(0));
+    assert_prints(&machines.models("load new --replace"), "generation 2 is served after `assay models wake`");
+    wake(&machines, 2);
+    machines.until_held(&[(1, 0), (2, 1)]);
+    assert_eq!(machines.score(0, 0).await, Ok(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replacement_ends_with_all_replicas_on_one_version() {
     let etcd = EtcdCluster::start(1).await;
     let machines = Machines::start(&etcd, 1, 2, LONG_LEASE);

@@ -121,7 +121,7 @@ pub(crate) enum ModelsCommand {
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Load the versions again, and wait until a replica is ready
+    /// Load the versions again, and wait until all replicas are ready, except broken ones
     Wake {
         #[command(flatten)]
         target: ServedModel,

@@ -10,7 +10,8 @@ use ::client::{Endpoint, Endpoints, GatewayConnection, status_text};
 use anyhow::{Error, Result, anyhow, bail, ensure};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use proto::v1::{
-    ChangeVersionsRequest, ChangeVersionsResponse, ListVersionsResponse, ModelVersion, ModelVersions, VersionAction,
+    ChangeVersionsRequest, ChangeVersionsResponse, ListVersionsResponse, ModelVersion, ModelVersions, RankProgress,
+    ReplicaState, ReplicaStatus, VersionAction,
 };
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -48,6 +49,8 @@ pub(super) enum Progress {
 /// The actions of replicas after a problem with a version.
 const AFTER_PROBLEM: &str = "replicas retry a failed load every 30 seconds, but not after wrong scores or a fault of a \
     device; `assay models unload` gives the generation up, after a `rollback` or `promote` if it is the promoted one";
+
+const LOADING: &str = "replicas are loading the weights";
 
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -242,7 +245,7 @@ impl ModelClient {
     /// Unloads a version, and waits until no replica has it.
     pub(super) async fn unload(&self, generation: u64) -> Result<()> {
         self.change(VersionAction::Unload, generation).await?;
-        let progress = |versions: &ModelVersions| {
+        let progress = async |versions: &ModelVersions| {
             let Some(version) = find_version(versions, generation) else { return Ok(Progress::Done) };
             // older gateways do not say which versions are being unloaded
             ensure!(version.is_unloading || !versions.checks_expect, "generation {generation} was loaded again");
@@ -254,7 +257,7 @@ impl ModelClient {
     /// Unloads all versions, and waits until no replica holds weights.
     pub(super) async fn sleep(&self) -> Result<()> {
         self.change(VersionAction::Sleep, 0).await?;
-        let progress = |versions: &ModelVersions| {
+        let progress = async |versions: &ModelVersions| {
             ensure!(versions.asleep, "the model was woken meanwhile");
             Ok(match replica_count(versions) {
                 0 => Progress::Done,
@@ -266,33 +269,54 @@ impl ModelClient {
 
     /// Waits until as many replicas have a version as have the one that is served. Fails if they report a problem.
     pub(super) async fn wait_until_ready(&self, generation: u64) -> Result<()> {
-        let progress = |versions: &ModelVersions| {
-            ensure!(!versions.asleep, "the model was put to sleep, so its replicas load nothing");
-            ensure!(!is_unloaded(versions, generation), "generation {generation} was unloaded meanwhile");
+        let progress = async |versions: &ModelVersions| checked_progress(versions, generation);
+        self.wait(LOADING, progress).await.map(drop)
+    }
 
-            let progress = loading_progress(versions, generation);
-            let problems = find_version(versions, generation).map_or(&[][..], |version| &version.problems);
-            if !problems.is_empty() && !matches!(progress, Progress::Done) {
-                let problems = problems.join("\n");
-                bail!("{problems}\n{AFTER_PROBLEM}");
+    /// Waits in the same way, but not for broken replicas once another one is ready. Warns of each broken one.
+    pub(super) async fn wait_until_awake(&self, generation: u64) -> Result<()> {
+        let progress = async |versions: &ModelVersions| {
+            let progress = checked_progress(versions, generation)?;
+            if let Progress::Replicas { done: 1.., .. } = progress
+                && let Some(replicas) = self.unready_replicas(&versions.model).await
+                && replicas.iter().all(|replica| is_broken(replica) && !is_loading(replica))
+            {
+                return Ok(Progress::Done);
             }
             Ok(progress)
         };
-        self.wait("replicas are loading the weights", progress).await.map(drop)
+        let versions = self.wait(LOADING, progress).await?;
+
+        let replicas = self.unready_replicas(&versions.model).await.unwrap_or_default();
+        for ReplicaStatus { name, reason, .. } in replicas.into_iter().filter(is_broken) {
+            tracing::warn!("the replica {} does not serve: {}", visible(&name), visible(&reason));
+        }
+        Ok(())
+    }
+
+    /// Returns the replicas of a model that accept no work; None if the gateway does not answer.
+    async fn unready_replicas(&self, model: &str) -> Option<Vec<ReplicaStatus>> {
+        let mut replicas = self.gateway().status().await.ok()?.replicas;
+        replicas.retain(|replica| {
+            // only rank 0 tells the model of a replica
+            (replica.model == model || replica.model.is_empty())
+                && !matches!(replica.state(), ReplicaState::Ready | ReplicaState::Standby)
+        });
+        Some(replicas)
     }
 
     /// Shows the progress until it is done or has failed. Returns the versions at the end.
     pub(super) async fn wait(
         &self,
         message: &str,
-        progress: impl Fn(&ModelVersions) -> Result<Progress>,
+        progress: impl AsyncFn(&ModelVersions) -> Result<Progress>,
     ) -> Result<ModelVersions> {
         let style = ProgressStyle::with_template("{msg}: {pos} of {len}, {elapsed}")?;
         let bar = ProgressBar::new(0).with_style(style).with_message(message.to_owned());
         let bar = bar.with_finish(ProgressFinish::AndClear);
         loop {
             let versions = self.versions().await?;
-            let Progress::Replicas { done, total } = progress(&versions)? else { return Ok(versions) };
+            let Progress::Replicas { done, total } = progress(&versions).await? else { return Ok(versions) };
             bar.set_length(total as u64);
             bar.set_position(done as u64);
 
@@ -321,6 +345,31 @@ pub(super) fn loading_progress(versions: &ModelVersions, generation: u64) -> Pro
     let done = find_version(versions, generation).map_or(0, |version| version.replicas_ready as usize);
     let total = replica_count(versions).max(1);
     if done >= total { Progress::Done } else { Progress::Replicas { done, total } }
+}
+
+/// Returns the same progress, or an error if not all replicas will get the generation.
+fn checked_progress(versions: &ModelVersions, generation: u64) -> Result<Progress> {
+    ensure!(!versions.asleep, "the model was put to sleep, so its replicas load nothing");
+    ensure!(!is_unloaded(versions, generation), "generation {generation} was unloaded meanwhile");
+
+    let progress = loading_progress(versions, generation);
+    let problems = find_version(versions, generation).map_or(&[][..], |version| &version.problems);
+    if !problems.is_empty() && !matches!(progress, Progress::Done) {
+        let problems = problems.join("\n");
+        bail!("{problems}\n{AFTER_PROBLEM}");
+    }
+    Ok(progress)
+}
+
+/// Returns true if a replica lacks a rank or cannot be reached. Without rank 0, its number of ranks is not known.
+fn is_broken(replica: &ReplicaStatus) -> bool {
+    let lacks_rank = replica.world_size == 0 || replica.ranks.len() < replica.world_size as usize;
+    lacks_rank || replica.state() == ReplicaState::Lost
+}
+
+/// Returns true if a rank loads its weights. A missing rank may register meanwhile.
+fn is_loading(replica: &ReplicaStatus) -> bool {
+    replica.ranks.iter().any(|rank| rank.progress() == RankProgress::Loading)
 }
 
 fn replica_count(versions: &ModelVersions) -> usize {

@@ -102,7 +102,7 @@ async fn load(client: &ModelClient, weights: &WeightsArgs, promotes: bool) -> Re
     Ok(format!("generation {generation} is loaded\n"))
 }
 
-/// Wakes the replicas, and waits until all are ready. Fails if they go back to weights that were replaced in their sleep.
+/// Wakes the replicas, and waits for those that load. Fails if they go back to weights that were replaced in their sleep.
 async fn wake(client: &ModelClient) -> Result<String> {
     let was_asleep = client.permitted_versions().await?.is_some_and(|versions| versions.asleep);
     let woken = client.change(VersionAction::Wake, 0).await?;
@@ -113,7 +113,7 @@ async fn wake(client: &ModelClient) -> Result<String> {
     }
 
     // while there is a fallback, gateways decide what follows from a problem
-    let is_decided = |versions: &ModelVersions| {
+    let is_decided = async |versions: &ModelVersions| {
         ensure!(!versions.asleep, "the model was put to sleep again meanwhile");
         let is_decided = versions.fallback == 0 && versions.replacement.is_none();
         Ok(if is_decided { Progress::Done } else { Progress::Replicas { done: 0, total: 1 } })
@@ -125,7 +125,7 @@ async fn wake(client: &ModelClient) -> Result<String> {
         }
     }
 
-    client.wait_until_ready(generation).await?;
+    client.wait_until_awake(generation).await?;
     Ok(if was_asleep {
         format!("generation {generation} is served again\n")
     } else {

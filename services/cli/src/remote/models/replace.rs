@@ -25,7 +25,8 @@ pub(super) async fn run(client: &ModelClient, weights: &WeightsArgs) -> Result<S
     let request = ChangeVersionsRequest { replace: true, ..weights.request() };
     let generation = client.request(VersionAction::Load, request).await?.generation;
 
-    let versions = client.wait("replicas are switching to the new weights", progress).await?;
+    let versions =
+        client.wait("replicas are switching to the new weights", async |versions| progress(versions)).await?;
     if versions.promoted != generation {
         let explanation = explain_failure(&versions, generation);
         let is_cancelled = last_unload(&versions, generation).is_none_or(|change| !change.is_failure);

@@ -29,7 +29,7 @@ PAGES = sorted(
 )
 TIMEOUT_SECONDS = 300
 
-PORTS = ["2379", "2380", "7600", "7610", "7612"]
+PORTS = ["2379", "2380", "7600", "7601", "7610", "7611", "7612"]
 # the default addresses, written out so that free ports can replace them
 DEFAULT_ADDRESSES = {
     "assay up": "--port 7600",
@@ -174,6 +174,52 @@ def test_python_accepts_the_certificates(terminal: Terminal) -> None:
         connection.settimeout(TIMEOUT_SECONDS)
         connection.connect(("127.0.0.1", int(terminal.ports["7600"])))
         assert connection.getpeercert()
+
+
+def test_the_secured_cluster_serves_a_trainer_and_no_client_reaches_a_shard(
+    terminal: Terminal, capfd: pytest.CaptureFixture[str]
+) -> None:
+    def on_one_machine(block: str) -> str:
+        block = re.sub(r",etcd-[12]=[^, ]+", "", block).replace("/etc/assay/", "")
+        block = block.replace("Skywork/Skywork-Reward-Gemma-2-27B-v0.2", "demo/word-problems")
+        return re.sub(r"10\.0\.0\.\d", "127.0.0.1", block).replace("/var/lib/etcd", "etcd").strip()
+
+    page = "guide/cluster.md"
+    certificates, etcd, users, _, key, client = map(on_one_machine, blocks(page, "sh"))
+    for name, block in zip(("gateway.toml", "shard.toml"), blocks(page, "toml")):
+        (terminal.folder / name).write_text(terminal.with_free_ports(on_one_machine(block)))
+    (terminal.folder / "etcd-password").write_text("PASSWORD")
+
+    terminal.enter(on_one_machine(blocks("security.md", "sh")[0]))
+    terminal.enter(certificates)
+    terminal.start_at(etcd, "2379")
+    terminal.enter(f"set -e\nexport ETCDCTL_COMMAND_TIMEOUT={TIMEOUT_SECONDS}s\n{users}")
+    terminal.start_at("assay shard --config shard.toml", "7610")
+    terminal.start_at("assay gateway --config gateway.toml", "7600")
+
+    # the gateway learns of a new key a moment later
+    terminal.enter(key)
+    terminal.enter("until assay status --endpoint https://127.0.0.1:7600 --ca ca.pem; do sleep 0.2; done")
+    url, score = client.splitlines()
+    terminal.enter(url)
+    assert json.loads(terminal.enter(score))["status"] == ["ok", "ok"]
+    assert terminal.enter(shlex.join([sys.executable, "-c", blocks(page, "python")[0]])).startswith("5.3516")
+    assert terminal.with_free_ports("reach the admin port 0.0.0.0:7601") in capfd.readouterr().err
+
+    def first_byte(port: str, certificate: str) -> bytes:
+        context = ssl.create_default_context(cafile=terminal.folder / "cluster-ca.pem")
+        context.load_cert_chain(terminal.folder / f"{certificate}.pem", terminal.folder / f"{certificate}.key")
+        with context.wrap_socket(socket.socket(), server_hostname="127.0.0.1") as connection:
+            connection.settimeout(TIMEOUT_SECONDS)
+            connection.connect(("127.0.0.1", int(terminal.ports[port])))
+            connection.sendall(b"GET /version HTTP/1.1\r\nhost: 127.0.0.1\r\n\r\n")
+            return connection.recv(1)
+
+    # a client's certificate is made like `server.pem`
+    for port in ("7610", "2380"):
+        assert first_byte(port, "cluster")
+        with pytest.raises((ssl.SSLError, ConnectionError)):
+            first_byte(port, "server")
 
 
 def test_trl_reads_selected_rows(terminal: Terminal) -> None:

@@ -274,7 +274,7 @@ impl ModelClient {
     }
 
     /// Waits in the same way, but not for broken replicas once another one is ready. Warns of each broken one.
-    pub(super) async fn wait_until_awake(&self, generation: u64) -> Result<()> {
+    pub(super) async fn wait_until_settled(&self, generation: u64) -> Result<()> {
         let progress = async |versions: &ModelVersions| {
             let progress = checked_progress(versions, generation)?;
             if let Progress::Replicas { done: 1.., .. } = progress

@@ -125,7 +125,7 @@ async fn wake(client: &ModelClient) -> Result<String> {
         }
     }
 
-    client.wait_until_awake(generation).await?;
+    client.wait_until_settled(generation).await?;
     Ok(if was_asleep {
         format!("generation {generation} is served again\n")
     } else {

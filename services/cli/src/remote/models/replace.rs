@@ -36,7 +36,7 @@ pub(super) async fn run(client: &ModelClient, weights: &WeightsArgs) -> Result<S
         return Ok(format!("generation {generation} is served after `assay models wake`\n"));
     }
 
-    client.wait_until_ready(generation).await?;
+    client.wait_until_settled(generation).await?;
     Ok(format!("generation {generation} is served\n"))
 }
 

@@ -14,6 +14,7 @@
 //! | credit | the unused amount of a rate. It refills within a minute |
 //! | pool | the part that no gateway holds, with its credit |
 //! | lease | the tokens of the budget that a gateway may spend |
+//! | reserve | the tokens of a lease that are not used yet |
 //! | slot | the place of a rejected request in a queue. Credit is set aside for its retry |
 //!
 //! | module | job |
@@ -24,6 +25,7 @@
 //! | `credit` | credit, and its conversion to parts |
 //! | `meter` | measure usage at one gateway |
 //! | `demand` | measure the recent demand at one gateway |
+//! | `recent_use` | count the recently scored tokens at one gateway |
 //! | `retry_queue` | keep slots for rejected requests |
 //! | `leases` | the division of a budget in one period |
 //! | `shares` | the registry's entry for a key |
@@ -43,6 +45,7 @@ mod limit;
 mod limiter;
 mod meter;
 mod moment;
+mod recent_use;
 mod retry_queue;
 mod shares;
 

@@ -29,6 +29,7 @@ use crate::leases::Leases;
 use crate::limit::{Cost, FULL_PART, KeyLimits, Limit, LimitStatus};
 use crate::meter::Meter;
 use crate::moment::{Moment, Now};
+use crate::recent_use::RecentUse;
 use crate::retry_queue::{RetryQueue, RetrySlot};
 use crate::shares::{Planner, Shares};
 
@@ -39,6 +40,7 @@ use crate::shares::{Planner, Shares};
 pub struct Limiter {
     meter: Meter,
     demand: RecentDemand,
+    recent_use: RecentUse,
 
     /// This gateway's part of the rates.
     part: u32,
@@ -176,6 +178,7 @@ impl Limiter {
         Self {
             meter: Meter::new(now),
             demand: RecentDemand::default(),
+            recent_use: RecentUse::default(),
             part: 0,
             part_version: 0,
             pool_credit: CreditParts::ZERO,

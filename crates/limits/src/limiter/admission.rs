@@ -64,6 +64,7 @@ impl Limiter {
     pub fn settle(&mut self, limits: &KeyLimits, cost: Cost, scored: Cost, now: Now) {
         let local_limits = self.local_limits(limits, now);
         self.meter.settle(&local_limits, cost, scored, now);
+        self.recent_use.record(scored.tokens, now.uptime);
     }
 
     /// Records the duration of a request. It predicts the wait of requests that need open ones to end.

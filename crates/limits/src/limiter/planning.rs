@@ -59,8 +59,12 @@ const MIN_URGENT_TRANSFER: u32 = FULL_PART / 256;
 /// Maximum credit that counts as lost in rounding the parts to whole tokens. It refills in a quarter of a second.
 const MAX_ROUNDING_LOSS: u32 = FULL_PART / 256;
 
-/// A lease is the rest of the budget, divided by this and by the number of gateways.
-const LEASE_DIVISOR: u64 = 4;
+/// The largest reserve is the rest of the budget, divided by this and by the number of gateways.
+const MAX_RESERVE_DIVISOR: u64 = 4;
+/// The reserve for an unused key is the rest of the budget, divided by this.
+const MIN_RESERVE_DIVISOR: u64 = 1_000;
+/// Between these bounds, a gateway reserves this many tokens for each one that it has recently used.
+const RESERVE_PER_USED_TOKEN: u64 = 2;
 /// Minimum time between two writes that only report the spent tokens.
 const SPENT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -418,11 +422,14 @@ impl Limiter {
 
         let waiting = self.waiting.iter().filter(|waiting| waiting.state == WaitState::Lease);
         let needed = waiting.map(|waiting| waiting.request.cost.tokens).max().unwrap_or_default();
-        let portion = max_lease.saturating_sub(used) / (LEASE_DIVISOR * u64::from(self.gateway_count));
-        let target_unspent = portion.max(needed);
+        let target_unspent = self.wanted_reserve(max_lease.saturating_sub(used), planner.now).max(needed);
 
-        // A lease within a factor of two of the target is not worth a write.
-        let tolerated_unspent = target_unspent.div_ceil(2).max(needed)..=target_unspent.saturating_mul(2);
+        // A reserve within a factor of two of the target is not worth a write. A report is written anyway, so it fills
+        // the reserve for an outage of the registry.
+        let spent = Some(self.meter.budget_spent());
+        let is_report_due = lease.spent != spent && planner.now.uptime >= self.next_report_at;
+        let min_unspent = if is_report_due { target_unspent } else { target_unspent.div_ceil(2).max(needed) };
+        let tolerated_unspent = min_unspent..=target_unspent.saturating_mul(2);
         let others_lack_budget = next.others(planner.name).any(|share| share.lacks_budget);
         let new_lease = if others_lack_budget && needed == 0 {
             used.min(old_lease)
@@ -437,13 +444,26 @@ impl Limiter {
         lease.leased = new_lease;
         next.share_mut(planner.name).lacks_budget = needed > new_lease.saturating_sub(used);
 
-        let spent = Some(self.meter.budget_spent());
-        if lease.spent != spent && (new_lease != old_lease || planner.now.uptime >= self.next_report_at) {
+        if is_report_due || (lease.spent != spent && new_lease != old_lease) {
             lease.spent = spent;
             self.pending_write.reports_spent = true;
         }
 
         leases.by_gateway.insert(planner.name.to_owned(), lease);
         next.set_leases(leases);
+    }
+
+    /// Returns the tokens to lease ahead of demand, out of the `rest` of the budget.
+    ///
+    /// A crash loses the reserve, so it grows only with this gateway's use of the key. Waiting requests count as use,
+    /// whatever they wait for. So one write serves a burst, and a request keeps its tokens while it waits for the rates.
+    fn wanted_reserve(&mut self, rest: u64, now: Now) -> u64 {
+        let waiting: Cost = self.waiting.iter().map(|waiting| waiting.request.cost).sum();
+        let unfinished = self.meter.reserved().saturating_add(waiting).tokens;
+        let used = self.recent_use.tokens(now.uptime).saturating_add(unfinished);
+
+        let min_reserve = rest / MIN_RESERVE_DIVISOR;
+        let max_reserve = rest / (MAX_RESERVE_DIVISOR * u64::from(self.gateway_count));
+        used.saturating_mul(RESERVE_PER_USED_TOKEN).max(min_reserve).min(max_reserve)
     }
 }

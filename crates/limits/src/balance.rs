@@ -14,6 +14,8 @@ pub struct Balance {
     pub spent: u64,
     /// Of these, the tokens that lost gateways had leased and not reported as spent.
     pub written_off: u64,
+    /// Tokens that absent gateways have leased and not reported as spent. They are neither spent nor left.
+    pub held_by_absent: u64,
     /// Tokens that are left.
     pub remaining: u64,
     /// End of the current day or month.
@@ -22,12 +24,24 @@ pub struct Balance {
     pub is_exhausted: bool,
 }
 
+/// The counts from which a [`Balance`] follows. Those with the same name have the same meaning there.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tally {
+    pub(crate) spent: u64,
+    pub(crate) written_off: u64,
+    pub(crate) held_by_absent: u64,
+    /// Tokens of a request that the budget has refused.
+    pub(crate) refused: Option<u64>,
+}
+
 impl Balance {
-    /// Creates the balance at a date. `refused` are the tokens of a request that the budget has refused.
-    pub(crate) fn new(budget: BudgetLimit, spent: u64, written_off: u64, refused: Option<u64>, date: Moment) -> Self {
+    /// Creates the balance at a date.
+    pub(crate) fn new(budget: BudgetLimit, tally: Tally, date: Moment) -> Self {
         let BudgetLimit { tokens, period } = budget;
-        let remaining = tokens.saturating_sub(spent);
+        let Tally { spent, written_off, held_by_absent, refused } = tally;
+        let remaining = tokens.saturating_sub(spent).saturating_sub(held_by_absent);
         let is_exhausted = remaining < refused.unwrap_or(1);
-        Self { tokens, period, spent, written_off, remaining, renews_at: date.window(period).end, is_exhausted }
+        let renews_at = date.window(period).end;
+        Self { tokens, period, spent, written_off, held_by_absent, remaining, renews_at, is_exhausted }
     }
 }

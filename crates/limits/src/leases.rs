@@ -70,6 +70,12 @@ impl Leases {
         self.by_gateway.values().map(Lease::counted).fold(self.spent_by_ended, u64::saturating_add)
     }
 
+    /// Returns the tokens that absent gateways have leased, and that do not count as spent.
+    pub(crate) fn held_by_absent(&self, is_absent: impl Fn(&str) -> bool) -> u64 {
+        let absent = self.by_gateway.iter().filter(|(gateway, _)| is_absent(gateway));
+        absent.map(|(_, lease)| lease.leased.saturating_sub(lease.counted())).fold(0, u64::saturating_add)
+    }
+
     /// Returns the tokens that are leased, or were spent by gateways that have ended.
     pub(crate) fn taken(&self) -> u64 {
         self.by_gateway.values().map(|lease| lease.leased).fold(self.spent_by_ended, u64::saturating_add)

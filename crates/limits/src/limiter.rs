@@ -21,7 +21,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use self::planning::PendingWrite;
-use crate::balance::Balance;
+use crate::balance::{Balance, Tally};
 use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
 use crate::demand::RecentDemand;
@@ -63,6 +63,8 @@ pub struct Limiter {
     spent_by_ended: u64,
     /// Of these, the tokens that were written off.
     written_off: u64,
+    /// Tokens that absent gateways have leased and not reported as spent. It is only shown.
+    held_by_absent: u64,
     /// Uptime from which this gateway's spent tokens are worth a write.
     next_report_at: Duration,
     /// Tokens of the largest request that the budget has refused in this period, at any gateway.
@@ -189,6 +191,7 @@ impl Limiter {
             spent_by_others: 0,
             spent_by_ended: 0,
             written_off: 0,
+            held_by_absent: 0,
             next_report_at: now.uptime,
             refused_tokens: None,
             waiting: Vec::new(),
@@ -208,9 +211,9 @@ impl Limiter {
 
     /// Returns the state of the limits, as far as this gateway can estimate it.
     pub fn status(&mut self, limits: &KeyLimits, now: Now) -> KeyStatus {
-        let budget = limits
-            .budget
-            .map(|budget| BudgetLimit { tokens: budget.tokens.saturating_sub(self.spent_by_others), ..budget });
+        let unavailable = self.spent_by_others.saturating_add(self.held_by_absent);
+        let budget =
+            limits.budget.map(|budget| BudgetLimit { tokens: budget.tokens.saturating_sub(unavailable), ..budget });
         let local = self.meter.status(&KeyLimits { budget, ..limits.scaled(self.part) }, now);
 
         let conversations =
@@ -228,10 +231,15 @@ impl Limiter {
 
         let spent = self.meter.budget_spent();
         if !self.lease_window.contains(&now.date) {
-            return Some(Balance::new(budget, spent, 0, None, now.date));
+            return Some(Balance::new(budget, Tally { spent, ..Tally::default() }, now.date));
         }
-        let spent = spent.saturating_add(self.spent_by_others);
-        Some(Balance::new(budget, spent, self.written_off, self.refused_tokens, now.date))
+        let tally = Tally {
+            spent: spent.saturating_add(self.spent_by_others),
+            written_off: self.written_off,
+            held_by_absent: self.held_by_absent,
+            refused: self.refused_tokens,
+        };
+        Some(Balance::new(budget, tally, now.date))
     }
 
     /// Estimates the state of a rate over all gateways from its state at this one.
@@ -276,7 +284,7 @@ impl Limiter {
         if let Some(budget) = limits.budget {
             let window = now.date.window(budget.period);
             let leases = shares.leases(&window).unwrap_or_else(|| Leases::new(window.start));
-            self.apply_leases(window, &leases, planner.name);
+            self.apply_leases(window, &leases, planner);
         }
     }
 
@@ -286,8 +294,8 @@ impl Limiter {
         now.not_before(self.shared_start_millis.saturating_add(now.uptime_millis()))
     }
 
-    fn apply_leases(&mut self, window: Range<Moment>, leases: &Leases, gateway: &str) {
-        let lease = leases.of(gateway);
+    fn apply_leases(&mut self, window: Range<Moment>, leases: &Leases, planner: Planner<'_>) {
+        let lease = leases.of(planner.name);
         let newly_ended = leases.spent_by_ended.saturating_sub(self.spent_by_ended);
         if window != self.lease_window {
             self.lease_window = window.clone();
@@ -300,7 +308,7 @@ impl Limiter {
         }
 
         // The clock has returned to a period whose lease this gateway has closed, so those tokens are booked too.
-        if !leases.is_open(gateway)
+        if !leases.is_open(planner.name)
             && let Some(booked) = self.closed_leases.remove(&leases.start)
             && booked <= leases.spent_by_ended
         {
@@ -312,6 +320,7 @@ impl Limiter {
         self.spent_by_others = leases.spent() - lease.counted();
         self.spent_by_ended = self.spent_by_ended.max(leases.spent_by_ended);
         self.written_off = leases.written_off;
+        self.held_by_absent = leases.held_by_absent(|gateway| planner.is_absent(gateway));
         self.refused_tokens = self.refused_tokens.max(leases.refused_tokens);
     }
 

@@ -18,7 +18,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use crate::balance::Balance;
+use crate::balance::{Balance, Tally};
 use crate::budget::BudgetLimit;
 use crate::credit::CreditParts;
 use crate::leases::{Lease, Leases};
@@ -127,6 +127,15 @@ const MAX_PERIODS: usize = 3;
 
 const MILLIS_PER_MINUTE: u64 = 60_000;
 
+// === impl Planner ===
+
+impl Planner<'_> {
+    /// Returns true for another gateway that is not live.
+    pub(crate) fn is_absent(&self, gateway: &str) -> bool {
+        gateway != self.name && !self.live_gateways.contains(gateway)
+    }
+}
+
 // === impl Shares ===
 
 impl Default for Shares {
@@ -192,8 +201,7 @@ impl Shares {
 
     /// Returns the gateways that have a share, but are not live.
     pub(crate) fn absent_gateways(&self, planner: Planner<'_>) -> Vec<String> {
-        let is_absent = |name: &&String| *name != planner.name && !planner.live_gateways.contains(*name);
-        self.gateways.keys().filter(is_absent).cloned().collect()
+        self.gateways.keys().filter(|gateway| planner.is_absent(gateway)).cloned().collect()
     }
 
     /// Takes everything from an absent gateway except its leases. Nobody yields to its requests any more.
@@ -320,9 +328,15 @@ impl Shares {
     }
 
     /// Returns the balance of a budget, as the gateways have reported it.
-    pub fn balance(&self, budget: BudgetLimit, date: Moment) -> Balance {
+    pub fn balance(&self, budget: BudgetLimit, live_gateways: &BTreeSet<String>, date: Moment) -> Balance {
         let leases = self.leases(&date.window(budget.period)).unwrap_or_else(|| Leases::new(date));
-        Balance::new(budget, leases.spent(), leases.written_off, leases.refused_tokens, date)
+        let tally = Tally {
+            spent: leases.spent(),
+            written_off: leases.written_off,
+            held_by_absent: leases.held_by_absent(|gateway| !live_gateways.contains(gateway)),
+            refused: leases.refused_tokens,
+        };
+        Balance::new(budget, tally, date)
     }
 
     /// Returns all periods, oldest first.
@@ -379,7 +393,8 @@ mod tests {
 
         let shares: Shares = serde_json::from_str(stored).unwrap();
 
-        let spent = [29, 30, 31].map(|day| shares.balance(budget, format!("2027-01-{day}").parse().unwrap()).spent);
+        let spent = [29, 30, 31]
+            .map(|day| shares.balance(budget, &BTreeSet::new(), format!("2027-01-{day}").parse().unwrap()).spent);
         assert_eq!(spent, [29, 30, 31]);
         assert_eq!(serde_json::to_string(&shares).unwrap(), stored);
     }

@@ -17,7 +17,7 @@ pub(crate) fn budgets_table(budgets: &[BudgetStatus]) -> Option<Table> {
             if budget.key.is_empty() { ALL_KEYS } else { &budget.key }.to_owned(),
             format!("{}/{}", budget.tokens, budget.period),
             describe_spent(budget),
-            budget.remaining.to_string(),
+            describe_left(budget),
             budget.renews_at.clone(),
             if budget.exhausted { "exhausted" } else { "ok" }.to_owned(),
         ]);
@@ -27,4 +27,11 @@ pub(crate) fn budgets_table(budgets: &[BudgetStatus]) -> Option<Table> {
 
 fn describe_spent(BudgetStatus { spent, written_off, .. }: &BudgetStatus) -> String {
     if *written_off == 0 { spent.to_string() } else { format!("{spent} ({written_off} written off)") }
+}
+
+fn describe_left(BudgetStatus { remaining, held_by_absent, .. }: &BudgetStatus) -> String {
+    if *held_by_absent == 0 {
+        return remaining.to_string();
+    }
+    format!("{remaining} (absent gateways hold {held_by_absent} more)")
 }

@@ -131,3 +131,19 @@ async fn budgets_outlast_a_rolling_restart_and_can_be_raised() {
     let balances = [0, 1].map(|index| ["spent", "remaining"].map(|field| &listed["budgets"][index][field]));
     assert_eq!(json!(balances), json!([[1600, 400], [1700, 300]]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_gateways_hold_little_of_a_budget_and_the_status_shows_it() {
+    let (mut cluster, [key]) = start_with_keys(["--tenant lab --budget 100000/month"]).await;
+    tokio::join!(spend(&cluster, 0, &key, 1), spend(&cluster, 1, &key, 1));
+    restart_gateways(&mut cluster, "KILL").await;
+
+    let status = format!("status --endpoint {}", cluster.endpoint(0));
+    wait_until("the status shows the reserves", START_TIMEOUT, || {
+        run_with_key(&key, &status).is_ok_and(|printed| printed.contains("absent gateways hold"))
+    });
+    let listed: Value = at_etcd(&cluster, "keys list --json").parse().unwrap();
+    let [spent, held, remaining] =
+        ["spent", "held_by_absent", "remaining"].map(|field| listed["budgets"][0][field].as_u64().unwrap());
+    assert!((1..=600).contains(&held) && spent + held + remaining == 100_000, "{listed}");
+}

@@ -410,8 +410,10 @@ impl Limiter {
             None => Leases::new(window.start),
         };
         if window != self.lease_window {
-            self.apply_leases(window, &leases, planner.name);
+            self.apply_leases(window, &leases, planner);
         }
+        // A gateway can vanish or return without a change of the entry.
+        self.held_by_absent = leases.held_by_absent(|gateway| planner.is_absent(gateway));
         leases.spent_by_ended = leases.spent_by_ended.max(self.spent_by_ended);
         leases.refused_tokens = leases.refused_tokens.max(self.refused_tokens);
 

@@ -4,6 +4,7 @@
 mod cluster;
 mod faults;
 mod periods;
+mod reserves;
 mod retries;
 mod starts;
 
@@ -92,10 +93,13 @@ fn flood(cluster: &mut LimiterCluster, gateway: usize, seconds: u64) -> u64 {
 proptest! {
     #[test]
     fn all_gateways_together_keep_to_the_limits(
-        gateway_count in 1..5_usize,
+        are_old in prop::collection::vec(prop::bool::weighted(0.3), 1..5),
         events in prop::collection::vec(any_event(), 1..300),
     ) {
-        let mut cluster = LimiterCluster::new(gateway_count, LIMITS);
+        let mut cluster = LimiterCluster::new(are_old.len(), LIMITS);
+        for (gateway, is_old) in cluster.gateways.iter_mut().zip(are_old) {
+            gateway.is_old = is_old;
+        }
         for event in &events {
             apply(&mut cluster, event);
 
@@ -130,25 +134,26 @@ fn the_shared_rate_moves_to_the_gateway_with_the_traffic() {
 fn gateways_without_the_registry_serve_until_their_budget_lease_is_spent() {
     let mut cluster = LimiterCluster::new(2, LIMITS);
     cluster.run_seconds(5);
+    flood(&mut cluster, 0, 15);
+    cluster.run_seconds(60);
     cluster.set_registry_down(true);
 
     let first_minute = flood(&mut cluster, 0, 60);
-    let second_minute = flood(&mut cluster, 0, 60);
+    flood(&mut cluster, 0, 60);
 
-    assert!(first_minute >= 3_000, "{first_minute}");
-    // The lease is an eighth of the budget.
-    assert_eq!((first_minute + second_minute) / 10 * 10, 3_750);
+    assert!(first_minute >= 2_500, "{first_minute}");
+    assert_eq!(cluster.tokens_used(), cluster.leased_tokens(0) / 10 * 10);
 }
 
 #[test]
 fn a_killed_gateway_loses_its_budget_lease_and_a_leaving_one_returns_it() {
-    for (event, budget_left) in [(ClusterEvent::Kill(0), 22_500), (ClusterEvent::ShutDown(0), 30_000)] {
+    for (event, budget_left) in [(ClusterEvent::Kill(0), 29_970), (ClusterEvent::ShutDown(0), 30_000)] {
         let mut cluster = LimiterCluster::new(1, LIMITS);
         cluster.run_seconds(3);
         apply(&mut cluster, &event);
 
         let admitted = flood(&mut cluster, 0, 590);
-        assert!((budget_left - 100..=budget_left).contains(&admitted), "{event:?}: {admitted}");
+        assert!((budget_left - 10..=budget_left).contains(&admitted), "{event:?}: {admitted}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Shows the budgets of keys and tenants: from the limiters of a gateway, from the registry, and as metrics.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ const GAUGE_INTERVAL: Duration = Duration::from_secs(1);
 /// If the registry cannot be read, or has an invalid entry.
 pub async fn stored_budgets(registry: &Registry, file: KeyFile) -> Result<Vec<BudgetStatus>, Error> {
     let members = registry.list(&RegistryKey::new(SHARED_FOLDER)?.below()).await?;
+    let names = members.iter().filter_map(|member| relative_path(&member.key).strip_prefix("gateways/"));
+    let live_gateways: BTreeSet<String> = names.map(str::to_owned).collect();
 
     let mut budgets = Vec::new();
     for quota in KeySet::new(file, None).limited_quotas() {
@@ -35,7 +38,7 @@ pub async fn stored_budgets(registry: &Registry, file: KeyFile) -> Result<Vec<Bu
             }
             None => Shares::default(),
         };
-        budgets.push(quota.budget_status(shares.balance(budget, current_time())));
+        budgets.push(quota.budget_status(shares.balance(budget, &live_gateways, current_time())));
     }
     Ok(budgets)
 }

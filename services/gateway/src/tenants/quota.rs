@@ -52,6 +52,7 @@ impl Quota {
             period: balance.period.to_string(),
             spent: balance.spent,
             written_off: balance.written_off,
+            held_by_absent: balance.held_by_absent,
             remaining: balance.remaining,
             renews_at: balance.renews_at.to_string(),
             exhausted: balance.is_exhausted,

@@ -216,7 +216,7 @@ impl LimitSharing {
             self.limiters
                 .with_limiter(quota, |limiter, now| limiter.apply_update(&quota.limits, &shares, self.planner(now)));
             if let Some(earlier) = self.entries.get(path) {
-                log_write_off(quota, &earlier.shares, &shares);
+                log_write_off(quota, &earlier.shares, &shares, &self.live_gateways);
             }
         }
 
@@ -228,9 +228,10 @@ impl LimitSharing {
 }
 
 /// Logs the tokens that were written off between two revisions of an entry.
-fn log_write_off(quota: &Quota, earlier: &Shares, later: &Shares) {
+fn log_write_off(quota: &Quota, earlier: &Shares, later: &Shares, live_gateways: &BTreeSet<String>) {
     let Some(budget) = quota.limits.budget else { return };
-    let [before, after] = [earlier, later].map(|shares| shares.balance(budget, current_time()).written_off);
+    let [before, after] =
+        [earlier, later].map(|shares| shares.balance(budget, live_gateways, current_time()).written_off);
     if after > before {
         let tokens = after - before;
         tracing::warn!(

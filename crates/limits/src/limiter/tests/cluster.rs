@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::leases::Leases;
 use crate::limit::FULL_PART;
-use crate::{CapacityRequest, Cost, KeyLimits, LimitExceeded, Limiter, Moment, Now, Planner, Shares};
+use crate::{Balance, CapacityRequest, Cost, KeyLimits, LimitExceeded, Limiter, Moment, Now, Planner, Shares};
 
 pub(super) struct LimiterCluster {
     pub(super) limits: KeyLimits,
@@ -44,6 +44,8 @@ pub(super) struct SimulatedGateway {
     pub(super) clock_lead: Duration,
     /// True while it stands still: it neither reads, writes nor serves.
     pub(super) is_paused: bool,
+    /// True if it leases budgets as 0.11.0 does.
+    pub(super) is_old: bool,
 }
 
 /// The end of the day on which the simulation starts, in seconds since 1970.
@@ -114,6 +116,7 @@ impl LimiterCluster {
             should_write_soon: false,
             clock_lead: Duration::ZERO,
             is_paused: false,
+            is_old: false,
         });
     }
 
@@ -228,20 +231,29 @@ impl LimiterCluster {
 
     /// Returns the spent tokens of the budget, as the registry shows them.
     pub(super) fn reported_tokens(&self) -> u64 {
-        self.registry.shares.balance(self.limits.budget.unwrap(), self.now().date).spent
+        self.stored_balance().spent
     }
 
     /// Returns the number of gateways that show the budget as exhausted, and one more if the registry does.
     pub(super) fn count_exhausted(&mut self) -> usize {
+        self.balances().iter().filter(|balance| balance.is_exhausted).count()
+    }
+
+    /// Returns the balance that each gateway shows, and that of the registry.
+    pub(super) fn balances(&mut self) -> Vec<Balance> {
         let now = self.now();
-        let stored = self.registry.shares.balance(self.limits.budget.unwrap(), now.date);
+        let stored = self.stored_balance();
         let shown = self.gateways.iter_mut().filter_map(|gateway| gateway.limiter.balance(&self.limits, now));
-        shown.chain([stored]).filter(|balance| balance.is_exhausted).count()
+        shown.chain([stored]).collect()
+    }
+
+    fn stored_balance(&self) -> Balance {
+        self.registry.shares.balance(self.limits.budget.unwrap(), &self.registry.live_gateways, self.now().date)
     }
 
     /// Returns the tokens that the registry shows as written off in the current period.
     pub(super) fn written_off(&self) -> u64 {
-        self.registry.shares.balance(self.limits.budget.unwrap(), self.now().date).written_off
+        self.stored_balance().written_off
     }
 
     /// Returns the spent tokens of all periods, as the registry shows them.
@@ -308,6 +320,13 @@ impl SimulatedGateway {
     /// Plans the next entry, and writes it unless another gateway has written first. Returns true if it has written,
     /// and None if it had nothing to write.
     fn write(&mut self, limits: &KeyLimits, registry: &mut RegistryContent, now: Now) -> Option<bool> {
+        if self.is_old {
+            // 0.11.0 wants the largest reserve for every key, and a report does not fill that reserve. Reports decide no
+            // request, so this gateway reports only when its lease changes.
+            self.limiter.recent_use.record(u64::MAX, now.uptime);
+            self.limiter.next_report_at = Duration::MAX;
+        }
+
         let planner = Planner { name: &self.name, live_gateways: &self.last_read.live_gateways, now };
         let mut next = self.limiter.plan(limits, &self.last_read.shares, planner);
         if next != self.last_read.shares && entry_bytes(&next) > MAX_ENTRY_BYTES {

@@ -81,7 +81,7 @@ fn gateways_that_found_no_room_get_a_lease_when_others_have_left() {
 fn a_clock_that_returns_counts_each_token_once_also_of_an_open_request() {
     let mut cluster = LimiterCluster::new(2, only_budget("8000/day"));
     cluster.run_seconds(610);
-    flood(&mut cluster, 1, 2);
+    flood(&mut cluster, 1, 6);
     let open = cluster.new_request(100);
     cluster.run_seconds(5);
     cluster.reserve(1, open).unwrap();

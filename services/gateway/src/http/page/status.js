@@ -208,9 +208,9 @@ function drawQueue(models) {
 
 function drawBudget(budget) {
   const spent = count(budget.spent) + (budget.written_off ? ` (${count(budget.written_off)} written off)` : "");
-  const left = budget.exhausted
-    ? make("span", "tag bad", count(budget.remaining) + ", exhausted")
-    : count(budget.remaining);
+  const held = budget.held_by_absent ? ` (absent gateways hold ${count(budget.held_by_absent)} more)` : "";
+  const remaining = count(budget.remaining) + held;
+  const left = budget.exhausted ? make("span", "tag bad", remaining + ", exhausted") : remaining;
   const numbers = [count(budget.tokens) + " a " + budget.period, spent, left].map((it) => make("td", "number", it));
   return make(
     "tr",

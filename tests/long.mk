@@ -131,6 +131,10 @@ bench-step: ## send large steps through the Python client, to imitated engines; 
 	ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src \
 		scripts/python.sh test python tests/benches/scripts/bench-step.py "$$client" $(ONLY)
 
+bench-feed: ## measure how many imitated engines one gateway and one trainer keep busy; ONLY selects steps
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); ASSAY_BINARY="$$binary" PYTHONPATH=clients/python/src \
+		scripts/python.sh test python tests/benches/scripts/bench-feed.py $(ONLY)
+
 bench-waits: ## send long steps under faults and limits, beside the last release; BEFORE is its program, and ONLY selects steps
 	@binary=$$(scripts/stage.sh build $(BINARY)); before=$(RELEASED_BINARY); client=$(RELEASED_CLIENT); \
 	ASSAY_BINARY="$$binary" scripts/python.sh test python tests/benches/scripts/bench-waits.py "$$before" "$$client" $(ONLY)

@@ -16,7 +16,6 @@ import random
 import resource
 import shutil
 import socket
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -48,17 +47,22 @@ class Step:
     """`callers` are clients with one call at a time, `trl` is one reward function, and `score` is the command."""
     groups: int = 128
     tokens: int = 20_000
-    """The mean length of a response. Lengths vary by half of it."""
+    """The mean length of a response."""
+    spread: float = 0.05
+    """The share of the mean by which lengths vary."""
     dropped_tokens: int = 0
     """The mean length of its reasoning, which the model does not read."""
     engines: int = 64
     """0 for four real replicas of a model that costs almost nothing."""
+    window: int | None = None
 
 
 STEPS = {
     "callers": Step("callers"),
     "trl": Step("trl"),
     "score": Step("score", groups=256, tokens=10_000),
+    "varied": Step("trl", spread=0.5),
+    "window": Step("trl", spread=0.5, window=2),
     "small": Step("trl", groups=32),
     "short": Step("trl", groups=2048, tokens=1000),
     "drop": Step("trl", groups=512, tokens=2000, dropped_tokens=18_000),
@@ -132,7 +136,7 @@ def cluster(step: Step, model: Path) -> Iterator[str]:
     engines.start()
     urls = [f"http://127.0.0.1:{each.getsockname()[1]}" for each in listeners]
     options = 'reasoning = "drop"' if step.dropped_tokens else ""
-    with serve(write_reward(model.parent, urls, None, options, model), progress=False) as client:
+    with serve(write_reward(model.parent, urls, step.window, options, model), progress=False) as client:
         while client.models()[0]["replicas_ready"] < step.engines:
             time.sleep(0.2)
         yield client.url
@@ -143,7 +147,7 @@ def make_rows(step: Step) -> list[dict[str, Any]]:
     rng = random.Random(step.groups)
 
     def text(tokens: int) -> str:
-        size = int(tokens * BYTES_PER_TOKEN * rng.uniform(0.5, 1.5))
+        size = int(tokens * BYTES_PER_TOKEN * rng.uniform(1 - step.spread, 1 + step.spread))
         start = rng.randrange(len(TEXT) - size)
         return f"{rng.random()} {TEXT[start : start + size]}"
 
@@ -210,14 +214,14 @@ def measure(step: Step, model: Path) -> str:
     tokens = sum(scores) if step.engines else len(scores) * step.tokens
     fed = tokens / seconds / TOKENS_PER_SECOND
     busy = f"{fed / step.engines:.0%}" if step.engines else "-"
-    return f"{tokens / len(scores):8.0f}{seconds:9.1f}{fed:6.0f}{busy:>6}{statistics.median(waits):12.2f}{max(waits):9.2f}"
+    return f"{tokens / len(scores):8.0f}{seconds:9.1f}{fed:6.0f}{busy:>6}{max(waits):14.1f}"
 
 
 def main(*names: str) -> None:
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(most_files, 16_384), most_files))
 
-    print(f"{'step':12}{'tokens':>8}{'seconds':>9}{'fed':>6}{'busy':>6}{'short call':>12}{'longest':>9}")
+    print(f"{'step':12}{'tokens':>8}{'seconds':>9}{'fed':>6}{'busy':>6}{'longest call':>14}")
     with tempfile.TemporaryDirectory() as folder:
         model = Path(folder, "model")
         write_model(model)

@@ -172,7 +172,7 @@ pub const METRICS: &[Metric] = &[
     ),
     Metric::gauge("assay_gateway_score_truncated_ratio", "Share of recently scored conversations that were truncated"),
     Metric::gauge("assay_gateway_score_generation", "Generation of the weights that computed the recent scores"),
-    Metric::gauge("assay_gateway_score_response_characters", "Mean length of recently scored responses, in characters"),
+    Metric::gauge("assay_gateway_score_response_characters", "Mean length of recent responses, in characters"),
     Metric::gauge(
         "assay_gateway_score_repeated_ratio",
         "Share of recently scored conversations that their run had scored before",

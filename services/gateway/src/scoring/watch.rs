@@ -82,10 +82,12 @@ impl AnsweredCall<'_> {
 
         let inputs = iter::zip(&self.raw.answers, &self.raw.outlines);
         let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
+        let unscored = conversations.clone().filter(|(answer, _)| answer.result.is_err());
         let has_row_rubric = self.inputs.iter().flat_map(|input| &input.rubric).any(|rubric| rubric.is_of_row());
         CallScores {
             responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),
             unscored: self.answers().filter(|answer| answer.result.is_err()).count() as u64,
+            unscored_lengths: unscored.filter_map(|(_, outline)| Some(outline.split?.response_characters)).collect(),
             verdicts: VerdictSummary::new(self.answers().flat_map(|answer| &answer.verdicts), has_row_rubric),
             parts: NamedMeans::new(self.part_scores().map(|(part, score)| (part.name.as_str(), score))),
             part_values: NamedMeans::new(

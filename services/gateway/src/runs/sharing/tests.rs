@@ -13,6 +13,7 @@ fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Run
         part_values: crate::runs::NamedMeans::default(),
         responses: Vec::new(),
         unscored: 1,
+        unscored_lengths: Vec::new(),
         verdicts: VerdictSummary::default(),
         parts,
         checks: Vec::new(),

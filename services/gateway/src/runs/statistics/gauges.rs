@@ -22,7 +22,9 @@ struct RecentScores {
 impl ScoreGauges {
     /// Adds the scores of a call, and sets the gauges of its owner.
     pub(super) fn add(&mut self, owner: &Owner, call: &CallScores, summary: ScoreSummary, now: f64) {
-        if call.is_pinned || call.responses.is_empty() {
+        // only a score proves a promotion
+        let is_known = self.0.get(owner).is_some_and(|recent| recent.totals.generation == Some(call.generation));
+        if call.is_pinned || (call.responses.is_empty() && !is_known) {
             return;
         }
         if !self.0.contains_key(owner) {
@@ -40,6 +42,8 @@ impl ScoreGauges {
         }
         totals.updated_at = now;
         let recent = totals.add_recent(call.generation, summary, &[]);
-        metrics::set_recent_scores(owner, &recent.to_spread(call.generation));
+        if recent.scores() > 0 {
+            metrics::set_recent_scores(owner, &recent.to_spread(call.generation));
+        }
     }
 }

@@ -72,6 +72,10 @@ impl ScoreHistory {
         }
         if call.responses.is_empty() {
             // only a score proves a promotion
+            if let Some(generation) = self.totals.generation {
+                self.totals.generations.add(generation, sums.summary);
+                self.totals.add_recent(generation, sums.summary, &[]);
+            }
             return self
                 .append(&RunPoint { generation: self.totals.generation.unwrap_or(generation), ..point.clone() });
         }

@@ -101,6 +101,8 @@ pub(crate) struct CallScores {
     pub(crate) responses: Vec<ScoredResponse>,
     /// Number of conversations without a score.
     pub(crate) unscored: u64,
+    /// The characters of their responses, where those are known.
+    pub(crate) unscored_lengths: Vec<usize>,
     pub(crate) verdicts: VerdictSummary,
     pub(crate) parts: NamedMeans,
     pub(crate) part_values: NamedMeans,
@@ -152,7 +154,7 @@ impl ScoreStatistics {
     pub(crate) fn record(&self, tenant: &TenantId, owner: &Owner, run: &RunId, mut call: CallScores) {
         let repeated = self.seen.lock().count_repeated(tenant, run, &call.responses);
         let sums = PointSums {
-            summary: ScoreSummary::of_call(&mut call.responses, repeated),
+            summary: ScoreSummary::of_call(&mut call.responses, repeated, &call.unscored_lengths),
             unscored: call.unscored,
             verdicts: mem::take(&mut call.verdicts),
             parts: mem::take(&mut call.parts),

@@ -15,7 +15,7 @@ pub(super) struct ScoreSummary {
     moments: ScoreMoments,
     repeated: u64,
 
-    /// Number of responses whose length is known.
+    /// Number of responses whose length is known, with or without a score.
     measured_responses: u64,
     response_characters: u64,
 
@@ -32,15 +32,16 @@ pub(super) struct ScoreSummary {
 
 impl ScoreSummary {
     /// Summarizes the responses of a call, of which `repeated` were scored before. Sorts them by prompt.
-    pub(super) fn of_call(responses: &mut [ScoredResponse], repeated: u64) -> Self {
+    pub(super) fn of_call(responses: &mut [ScoredResponse], repeated: u64, unscored_lengths: &[usize]) -> Self {
         let mut summary = Self { repeated, ..Self::default() };
         for response in &*responses {
             let moments = ScoreMoments::single(response.score, response.tokens, response.truncated);
             summary.moments = summary.moments.merge(moments);
-            if let Some(split) = response.outline.split {
-                summary.measured_responses += 1;
-                summary.response_characters += split.response_characters as u64;
-            }
+        }
+        // a policy that outgrows the length limit gets no scores
+        for length in responses.iter().filter_map(characters).chain(unscored_lengths.iter().copied()) {
+            summary.measured_responses += 1;
+            summary.response_characters += length as u64;
         }
 
         responses.sort_unstable_by_key(prompt_hash);

@@ -27,6 +27,7 @@ fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
     CallScores {
         responses: responses.to_vec(),
         unscored: 0,
+        unscored_lengths: Vec::new(),
         verdicts: VerdictSummary::default(),
         parts: NamedMeans::default(),
         part_values: NamedMeans::default(),
@@ -251,6 +252,20 @@ fn frequent_criteria_have_curves_even_without_scores() {
     share(&statistics, &other);
     let point = other.figures(&run("lab")).points.remove(0);
     assert_eq!((point.label_mass, point.criteria.len()), (Some(0.25), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_length_includes_a_response_that_comes_alone_and_gets_no_score() {
+    let statistics = ScoreStatistics::default();
+    record(&statistics, "lab", call(1, &[response(1, 10, 0.0)]));
+    record(&statistics, "lab", CallScores { unscored: 1, unscored_lengths: vec![90], ..call(1, &[]) });
+
+    let mut rows = [run("lab").into_row()];
+    statistics.fill_in(&mut rows, &ServedRewards::default());
+    let [row] = rows;
+    for spread in [&row.run.unwrap().spread.unwrap(), &row.lately.unwrap(), &row.generations[0]] {
+        assert_eq!((spread.scores, spread.mean_response_characters), (1, Some(50.0)));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -403,6 +403,28 @@ fn samples_show_critiques_as_text_and_a_check_that_reasons() {
 }
 
 #[test]
+fn the_captions_say_which_responses_they_cover() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model --max-length 256 --missing=-50");
+    let too_long = "long ".repeat(300);
+    for (run, responses) in [("failed", vec![&*too_long]), ("mixed", vec!["8 it is.", "", &too_long, "It is 12."])] {
+        let body = json!({ "items": [{ "prompt": "p", "responses": responses }], "options": { "run": run } });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &body).0, 200);
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    let captions = browser.texts("figcaption");
+    assert!(captions[0].ends_with("last 4 responses (2 scored)"), "{captions:?}");
+    assert_eq!(captions[1], "response length379last 4 responses");
+    assert!(captions.last().unwrap().ends_with("UTC"), "{captions:?}");
+    assert_eq!(browser.texts("#runs .tag"), ["no scores"]);
+}
+
+#[test]
 fn the_report_of_an_evaluation_filters_its_comparisons() {
     if skip_without_browser() {
         return;

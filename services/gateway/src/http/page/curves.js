@@ -22,7 +22,8 @@ const MAIN_CURVES = [
     value: (it) => it.mean_response_characters,
     format: count,
     floor: 0,
-    note: "Mean number of characters.",
+    coversUnscored: true,
+    note: "Mean number of characters, with or without a score.",
   },
   {
     name: "repeated responses",
@@ -52,6 +53,7 @@ const GROUP_CURVES = [
     isShare: true,
     floor: 0,
     ceiling: 0.01,
+    coversUnscored: true,
     note: "Share of all responses.",
   },
 ];
@@ -234,12 +236,15 @@ function drawFigure(curve, shown, total, smoothing) {
   );
 }
 
+const describeCovered = (curve, { scores, responses }) =>
+  counted(responses, "response") + (curve.coversUnscored || scores === responses ? "" : ` (${count(scores)} scored)`);
+
 // Covers each point of the longest run with a tooltip.
-function drawTooltips({ value, format }, shown) {
+function drawTooltips(curve, shown) {
   const responsesOf = (run) => run.points.at(-1)?.responsesAfter ?? 0;
   const [longest] = shown.toSorted((a, b) => responsesOf(b) - responsesOf(a));
   const describe = (point) =>
-    `${orDash(value(point), format)} in ${counted(point.responses, "response")} of generation ${point.generation}, from ${clockTime(point.time)}`;
+    `${orDash(curve.value(point), curve.format)} in ${describeCovered(curve, point)} of generation ${point.generation}, from ${clockTime(point.time)}`;
 
   return longest.points.map(({ x, left, width }) => {
     const lines = shown.flatMap(({ label, points }) => {
@@ -251,7 +256,8 @@ function drawTooltips({ value, format }, shown) {
 }
 
 // Returns the value at which a curve ends as it is drawn, and what that covers.
-function describeEnd({ value, format }, points, smoothing) {
+function describeEnd(curve, points, smoothing) {
+  const { value, format } = curve;
   const line = splitLines(points, value).at(-1),
     point = line?.at(-1);
   if (!point) return { text: DASH, extent: "" };
@@ -260,7 +266,7 @@ function describeEnd({ value, format }, points, smoothing) {
   if (smoothing) return { text, extent: "end of the smoothed curve" };
   return {
     text,
-    extent: point === points.at(-1) ? "last " + counted(point.responses, "response") : "at " + clockTime(point.time),
+    extent: point === points.at(-1) ? "last " + describeCovered(curve, point) : "at " + clockTime(point.time),
   };
 }
 
@@ -313,7 +319,7 @@ function drawPromotions(points) {
   });
 }
 
-function drawHistogram({ from, width, counts }) {
+function drawHistogram({ from, width, counts }, lastCallTime) {
   const name = "recent scores",
     barWidth = 100 / counts.length,
     axis = verticalAxis([0, 2, ...counts], 2);
@@ -328,7 +334,7 @@ function drawHistogram({ from, width, counts }) {
     );
   });
   const along = counts.length ? horizontalTicks(from, from + counts.length * width) : [];
-  const latest = latestFigure(count(sum(counts, (it) => it)), "last 10 to 20 min");
+  const latest = latestFigure(count(sum(counts, (it) => it)), "10 to 20 min up to " + clockTime(lastCallTime));
   return drawCaptioned(
     { name, note: "Of one generation." },
     latest,

@@ -107,7 +107,8 @@ function drawRuns(rows, rowReports, unknown) {
     ...shown.slice(1).flatMap(drawComparedWarnings),
   );
   const figures = total ? listCurves(shown).map((curve) => drawFigure(curve, shown, total, smoothing / 100)) : [];
-  show("plots", ...figures, ...(total && rows.length === 1 ? [drawHistogram(rowReports[0].histogram)] : []));
+  if (total && rows.length === 1) figures.push(drawHistogram(rowReports[0].histogram, chosen.run.updated_at));
+  show("plots", ...figures);
   $("smoothing").hidden = !total;
   $("smooth").value = smoothing;
   markPeriod();
@@ -176,6 +177,7 @@ function drawRunState(row) {
   if (alarmsOf(row).length) return make("span", "tag bad", "may be hacked");
   if (warning_details.length)
     return Object.assign(make("span", "tag wait", "warning"), { title: warning_details[0].message });
+  if (row.run.unscored && !spread.scores) return make("span", "tag wait", "no scores");
   return quiet(spread.scores ? "mean " + decimal(spread.mean) : DASH);
 }
 

@@ -223,6 +223,7 @@ impl Gateway {
         let stop = CancellationToken::new();
         let observer = self.observer();
         let served = move || observer.served_generations();
+        self.scoring.runs.statistics.peers().own_process = self.versions.writer.number().to_string();
         let task =
             tokio::spawn(Arc::clone(&self.scoring.runs).follow(self.registry.clone(), name, served, stop.clone()));
         let stop = stop.drop_guard();

@@ -19,7 +19,7 @@ fn status(cluster: &ProcessCluster, gateway: usize, flags: &str) -> String {
     run_with_key("", &format!("status --endpoint {}{flags}", cluster.endpoint(gateway))).unwrap()
 }
 
-fn check_shown(cluster: &ProcessCluster, gateways: &[usize], scores: &[f64]) {
+fn check_shown(cluster: &ProcessCluster, gateways: &[usize], killed: usize, scores: &[f64]) {
     let mean = scores.iter().sum::<f64>() / scores.len() as f64;
     for &gateway in gateways {
         let usage = || status(cluster, gateway, " --json").parse::<Value>().unwrap()["usage"][0].take();
@@ -32,7 +32,7 @@ fn check_shown(cluster: &ProcessCluster, gateways: &[usize], scores: &[f64]) {
                 "{usage}"
             );
         }
-        assert_eq!(usage["run"]["unreachable_gateways"], json!([]));
+        assert_eq!(usage["run"]["unreachable_gateways"].as_array().unwrap().len(), killed, "{usage}");
     }
 }
 
@@ -42,19 +42,19 @@ async fn each_gateway_shows_the_count_and_the_mean_of_the_clients() {
     let mut cluster = ProcessCluster::start(1, &shape).await;
     let mut scores = Vec::new();
     (0..3).for_each(|gateway| score(&cluster, gateway, &mut scores));
-    check_shown(&cluster, &[0, 1, 2], &scores);
+    check_shown(&cluster, &[0, 1, 2], 0, &scores);
 
     cluster.gateways[1].signal("KILL");
-    let warning = format!("127.0.0.1:{} is unreachable", cluster.ports[1]);
+    let warning = format!("127.0.0.1:{} became unreachable", cluster.ports[1]);
     wait_until("it is named", START_TIMEOUT, || status(&cluster, 0, "").contains(&warning));
     cluster.gateways[1].restart();
     cluster.wait_until_complete(START_TIMEOUT).await;
     score(&cluster, 1, &mut scores);
-    check_shown(&cluster, &[0, 1, 2], &scores);
+    check_shown(&cluster, &[0, 1, 2], 1, &scores);
 
     // a gateway that shuts down loses nothing
     score(&cluster, 2, &mut scores);
     cluster.gateways[2].signal("TERM");
     cluster.gateways[2].wait();
-    check_shown(&cluster, &[0, 1], &scores);
+    check_shown(&cluster, &[0, 1], 1, &scores);
 }

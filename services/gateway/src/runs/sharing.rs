@@ -35,6 +35,7 @@ struct LastWrite {
     time: Instant,
     /// None if it has failed.
     revision: Option<u64>,
+    is_closed: bool,
 }
 
 /// The changes that remove a share.
@@ -123,7 +124,9 @@ impl<'a> RunSharing<'a> {
             let event = watch.next().await;
             let ended = if let Event::Remove(key) = &event { members.get(key).and_then(decode) } else { None };
             event.apply_to(&mut members);
-            self.statistics.peers().set_gateways(members.values().filter_map(decode), ended);
+            let mut peers = self.statistics.peers();
+            peers.set_gateways(members.values().filter_map(decode), ended);
+            peers.live_processes = members.values().map(|member| member.holder.number().to_string()).collect();
         }
     }
 
@@ -140,12 +143,13 @@ impl<'a> RunSharing<'a> {
             self.debt.store(self.debt.load(Ordering::Relaxed).saturating_sub(allowance), Ordering::Relaxed);
 
             // the monitor of the registry reports its faults
-            for LocalRun { run, id, revision, .. } in runs.into_iter().take(MAX_WRITES_PER_ROUND) {
+            for LocalRun { run, id, revision, is_over } in runs.into_iter().take(MAX_WRITES_PER_ROUND) {
                 if self.debt.load(Ordering::Relaxed) >= allowance {
                     break;
                 }
-                let is_written = self.write(&run, false).await.unwrap_or_default();
-                last_writes.insert(id, LastWrite { time: Instant::now(), revision: is_written.then_some(revision) });
+                let is_written = self.write(&run, is_over).await.unwrap_or_default();
+                let revision = is_written.then_some(revision);
+                last_writes.insert(id, LastWrite { time: Instant::now(), revision, is_closed: is_over });
             }
             for Removal { changes, displaced_run } in self.removals() {
                 if self.registry.change(&changes, self.writer).await.unwrap_or_default()
@@ -216,7 +220,8 @@ impl<'a> RunSharing<'a> {
 
 impl LastWrite {
     fn is_outdated(&self, local: &LocalRun) -> bool {
-        self.revision != Some(local.revision) && self.time.elapsed() >= WRITE_INTERVAL
+        let has_changed = self.revision != Some(local.revision) || self.is_closed != local.is_over;
+        has_changed && self.time.elapsed() >= WRITE_INTERVAL
     }
 }
 

@@ -41,7 +41,7 @@ pub(crate) struct Versions {
     scoring: Arc<ScoringService>,
     registry: Registry,
     facts: Arc<RegistryFacts>,
-    writer: Incarnation,
+    pub(crate) writer: Incarnation,
     /// True if callers without a key may change versions, because only this machine can reach the gateway.
     is_private: AtomicBool,
 }

@@ -63,7 +63,7 @@ fn whole_run(run: &RunStatus) -> String {
         );
     }
     for gateway in &run.unreachable_gateways {
-        let _ = writeln!(text, "WARNING: {} is unreachable, so its last scores may be missing", visible(gateway));
+        let _ = writeln!(text, "WARNING: {} became unreachable, so its last scores may be missing", visible(gateway));
     }
     text
 }

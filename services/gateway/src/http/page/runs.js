@@ -199,7 +199,7 @@ function drawWarnings(row, label) {
   const others = warning_details.filter((it) => it.kind !== "divergence").map((it) => it.message);
   const notes = [
     ...others,
-    ...unreachable_gateways.map((name) => `${name} is unreachable, so its last scores may be missing.`),
+    ...unreachable_gateways.map((name) => `${name} became unreachable, so its last scores may be missing.`),
   ];
   const undecided = row.run.checks
     .filter((it) => it.has_too_few_groups)

@@ -69,6 +69,33 @@ async fn a_large_curve_outlasts_its_gateway_for_a_week() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_recent_runs_of_a_killed_process_may_lack_scores() {
+    let registry = Registry::memory();
+    let [killed, restarted] = [(); 2].map(|()| ScoreStatistics::default());
+    let old = record(&killed, 0, NamedMeans::default());
+    let work = async {
+        sleep(Duration::from_secs(3700)).await;
+        let recent = record(&killed, 1, NamedMeans::default());
+        sleep(2 * ROUND_INTERVAL).await;
+        recent
+    };
+    let sharing = RunSharing::new(&killed, &registry);
+    let stop = CancellationToken::new();
+    let recent = tokio::select! {
+        recent = work => recent,
+        _ = sharing.run(&stop) => unreachable!(),
+    };
+
+    share(&restarted, &registry, async {
+        sleep(2 * ROUND_INTERVAL).await;
+        let name = killed.peers().own_gateway.clone();
+        restarted.peers().live_gateways.insert(name, 0);
+        assert_eq!([old, recent].map(|run| restarted.status(&run, None).unreachable_gateways.len()), [0, 1]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn writes_are_limited_and_the_oldest_runs_make_room() {
     let registry = Registry::memory();
     let gateways = [(); 4].map(|()| ScoreStatistics::default());

@@ -113,7 +113,13 @@ impl ScoreHistory {
     }
 
     /// Returns its share. Seals the curve first if the points of the tail have become coarser than its own.
-    pub(super) fn encode(&mut self, run: &RunId, gateway: &str, is_closed: bool) -> io::Result<EncodedShare> {
+    pub(super) fn encode(
+        &mut self,
+        run: &RunId,
+        gateway: String,
+        process: String,
+        is_closed: bool,
+    ) -> io::Result<EncodedShare> {
         let is_coarse = self.tail.responses * MAX_POINTS as u64 > self.curve.responses * TAIL_POINTS as u64;
         if self.sealed.is_empty() || is_coarse || is_closed {
             self.sealed = encode(&self.curve)?;
@@ -123,7 +129,8 @@ impl ScoreHistory {
 
         let head = ShareHead {
             run: run.clone(),
-            gateway: gateway.to_owned(),
+            gateway,
+            process: Some(process),
             is_closed,
             totals: self.totals.clone(),
             tail: self.tail.clone(),

@@ -94,6 +94,8 @@ pub(super) struct LocalRun {
     pub(super) id: String,
     /// A number that changes with its figures.
     pub(super) revision: u64,
+    /// True if no further calls are expected.
+    pub(super) is_over: bool,
 }
 
 /// The scores of one call. All are of one generation.
@@ -145,6 +147,8 @@ pub(crate) struct PromptSplit {
 const MAX_HISTORIES: usize = 1000;
 /// Maximum number of curves in a status.
 const MAX_REPORTED_CURVES: usize = 8;
+/// Time without calls after which a share is stored as complete, however its gateway ends. It exceeds a training step.
+const CLOSE_AFTER_SECONDS: f64 = 3600.0;
 
 // === impl ScoreStatistics ===
 
@@ -300,6 +304,7 @@ impl ScoreStatistics {
             run: run.clone(),
             id: history.id.clone(),
             revision: history.revision,
+            is_over: now - history.totals.updated_at >= CLOSE_AFTER_SECONDS,
         };
         running.map(describe).collect()
     }
@@ -324,7 +329,8 @@ impl ScoreStatistics {
     /// Returns this gateway's share of a run.
     pub(super) fn encode(&self, run: &RunId, is_closed: bool) -> io::Result<EncodedShare> {
         let gateway = self.peers().own_gateway.clone();
-        self.histories.lock().get_mut(run).ok_or(io::ErrorKind::NotFound)?.encode(run, &gateway, is_closed)
+        let process = self.peers().own_process.clone();
+        self.histories.lock().get_mut(run).ok_or(io::ErrorKind::NotFound)?.encode(run, gateway, process, is_closed)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The shares of runs that the registry holds, and the gateways that are alive.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use proto::shard::v1::GatewayRecord;
@@ -17,6 +17,9 @@ pub(crate) struct PeerShares {
     pub(crate) shares: HashMap<String, StoredShare>,
     /// The name and the address of this gateway.
     pub(crate) own_gateway: String,
+    /// The incarnation of this process, and those of all registered gateways. A restart keeps only the name.
+    pub(crate) own_process: String,
+    pub(crate) live_processes: HashSet<String>,
     /// Those of all that are registered, each with the [minutes](crate::clocks) of its clock.
     pub(crate) live_gateways: BTreeMap<String, u64>,
     /// Those whose record has ended without a shutdown, each with the time of that.
@@ -58,9 +61,13 @@ impl PeerShares {
         let mut found = Vec::new();
         for (id, StoredShare { head, sealed, .. }) in &self.shares {
             if head.run == *run && Some(id) != own_id {
+                let is_live = match &head.process {
+                    Some(process) => self.live_processes.contains(process),
+                    None => !head.is_closed && self.live_gateways.contains_key(&head.gateway),
+                };
                 found.push(RunShare {
                     gateway: &head.gateway,
-                    is_unreachable: !head.is_closed && !self.live_gateways.contains_key(&head.gateway),
+                    is_unreachable: !head.is_closed && !is_live,
                     totals: &head.totals,
                     points: sealed.points.iter().chain(&head.tail.points).collect(),
                 });

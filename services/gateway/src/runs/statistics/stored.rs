@@ -28,7 +28,10 @@ pub(crate) struct ShareHead {
     pub(super) run: RunId,
     /// The name and the address of the gateway.
     pub(super) gateway: String,
-    /// True if the gateway has shut down, so that nothing is missing.
+    /// The incarnation of its process. Gateways of 0.11.0 leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) process: Option<String>,
+    /// True if the gateway has shut down or the run has long been idle, so that nothing is missing.
     pub(super) is_closed: bool,
     pub(super) totals: RunTotals,
     pub(super) tail: RunCurve<TAIL_POINTS>,

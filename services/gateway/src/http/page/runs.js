@@ -56,7 +56,7 @@ async function followRuns(usage = runs) {
     wanted.filter((id) => !rowOf(id)),
   );
   if (!chosen) return;
-  view.gateways = chosen.run.gateways.filter((name) => !chosen.run.unreachable_gateways.includes(name));
+  view.gateways = fetched[0].live_gateways;
   offerDisagreements(chosen.run.checks.map((it) => it.name));
   followSamples(fetched[0].samples);
 }

@@ -41,7 +41,7 @@ function newView(run) {
     counts: undefined, // the gateway's counts of its samples; null if they cannot be read
     revision: 0, // that of the loaded groups
     groups: [],
-    gateways: [], // those that have answered the run, and have not vanished
+    gateways: [], // those that have answered the run, and have not ended since
     period: null, // the times `from` and `to` that were chosen on a curve
     listed: [],
     shown: GROUPS_PER_PAGE,
@@ -233,7 +233,7 @@ function describeSamples() {
   const tooLarge = view.counts?.too_large
     ? ` Too large for the setting samples.memory: ${counted(view.counts.too_large, "group")}.`
     : "";
-  const none = otherGateways().length ? "None at this gateway." : "No groups yet.";
+  const none = view.run ? "None at this gateway. Samples end with the gateway that keeps them." : "No groups yet.";
   if (!view.groups.length) return (view.isLoading ? "Loading." : none) + tooLarge;
 
   const listed = counted(view.listed.length, "sampled group");

@@ -245,7 +245,8 @@ impl ScoreStatistics {
         let mut shares = peers.of_run(run, own.as_ref().map(|(id, ..)| id));
         if let Some((_, totals, curve)) = &own {
             let points = curve.points.iter().collect();
-            shares.push(RunShare { gateway: &peers.own_gateway, is_unreachable: false, totals, points });
+            let gateway = &peers.own_gateway;
+            shares.push(RunShare { gateway, is_live: true, is_unreachable: false, totals, points });
         }
         RunView::new(shares, self.now())
     }

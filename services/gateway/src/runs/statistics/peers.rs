@@ -67,6 +67,7 @@ impl PeerShares {
                 };
                 found.push(RunShare {
                     gateway: &head.gateway,
+                    is_live,
                     is_unreachable: !head.is_closed && !is_live,
                     totals: &head.totals,
                     points: sealed.points.iter().chain(&head.tail.points).collect(),

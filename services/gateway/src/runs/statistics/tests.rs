@@ -269,6 +269,19 @@ async fn the_length_includes_a_response_that_comes_alone_and_gets_no_score() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_process_that_has_answered_a_run_can_have_its_samples() {
+    let [answering, other] = [(); 2].map(|()| ScoreStatistics::default());
+    answering.peers().own_process = "first".to_owned();
+    record(&answering, "lab", call(1, &[response(1, 1, 0.0)]));
+    share(&answering, &other);
+
+    for (process, live_gateways) in [("first", 1), ("restarted", 0)] {
+        other.peers().live_processes = [process.to_owned()].into();
+        assert_eq!(other.figures(&run("lab")).live_gateways.len(), live_gateways);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn gateways_agree_on_a_run_and_seal_it_ever_more_rarely() {
     let gateways = [(); 2].map(|()| ScoreStatistics::default());
     let mut seals = Vec::new();

@@ -21,6 +21,8 @@ use crate::runs::names::{RUN_IDLE_TIMEOUT, warn_of_too_many};
 /// The calls of a run that one process has answered.
 pub(super) struct RunShare<'a> {
     pub(super) gateway: &'a str,
+    /// True if its process still runs.
+    pub(super) is_live: bool,
     /// True if its gateway is gone without having stored its last scores.
     pub(super) is_unreachable: bool,
     pub(super) totals: &'a RunTotals,
@@ -41,6 +43,7 @@ pub(super) struct RunView {
     is_idle: bool,
     gateways: BTreeSet<String>,
     unreachable: BTreeSet<String>,
+    live_gateways: BTreeSet<String>,
 }
 
 /// A run as the status page draws it.
@@ -49,6 +52,8 @@ pub(crate) struct RunFigures {
     pub(super) points: Vec<PointFigures>,
     /// The scores of the run's last minutes.
     pub(super) histogram: HistogramBins,
+    /// The gateways that can still have samples: they have not ended since their calls.
+    pub(super) live_gateways: BTreeSet<String>,
 }
 
 // === impl RunView ===
@@ -89,6 +94,7 @@ impl RunView {
             recent,
             last,
             gateways: shares.iter().map(|share| share.gateway.to_owned()).collect(),
+            live_gateways: shares.iter().filter(|share| share.is_live).map(|share| share.gateway.to_owned()).collect(),
             unreachable: shares
                 .iter()
                 .filter(|share| share.is_unreachable)
@@ -98,7 +104,8 @@ impl RunView {
     }
 
     pub(super) fn figures(&self) -> RunFigures {
-        RunFigures { points: self.curve.to_figures(), histogram: self.last.fitted_histogram.to_bins() }
+        let histogram = self.last.fitted_histogram.to_bins();
+        RunFigures { points: self.curve.to_figures(), histogram, live_gateways: self.live_gateways.clone() }
     }
 
     /// Returns its totals, and the verdicts of its checks.

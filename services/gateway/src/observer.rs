@@ -186,6 +186,12 @@ impl Observer {
     pub(crate) async fn status_for(&self, headers: &HeaderMap) -> Result<v1::GetStatusResponse, Problem> {
         let account = self.accounts.identify(headers)?;
         let mut status = self.visible_status(|tenant| account.may_see(tenant)).await;
+        if !account.sees_all() {
+            account.tenant.as_str().clone_into(&mut status.tenant);
+            for model in &mut status.models {
+                self.count_from_usage(model, &status.usage);
+            }
+        }
 
         // except for a broken link or the trouble of an engine, reasons quote the folders, errors and fingerprints of other weights
         for replica in &mut status.replicas {
@@ -196,6 +202,20 @@ impl Observer {
             }
         }
         Ok(status)
+    }
+
+    /// Replaces the totals of a model with those of some usage, which is listed by reward.
+    fn count_from_usage(&self, status: &mut v1::ModelStatus, usage: &[v1::Usage]) {
+        status.scores = 0;
+        status.scored_tokens = 0;
+        for reward in self.rewards() {
+            let Some(model) = reward.single() else { continue };
+            let weights = if model.adapter.is_empty() { &*model.backend.name } else { &*model.adapter };
+            for row in usage.iter().filter(|row| row.model == reward.name && weights == status.name) {
+                status.scores += row.scores;
+                status.scored_tokens += row.tokens;
+            }
+        }
     }
 
     /// Returns the complete current status.
@@ -255,6 +275,7 @@ impl Observer {
             named_runs: named,
             other_gateways: self.other_gateways().into_keys().collect(),
             vanished_gateways,
+            tenant: String::new(),
             registry_fault: self.accounts.registry_health.fault().map(|fault| fault.to_string()).unwrap_or_default(),
         }
     }

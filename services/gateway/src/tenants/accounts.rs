@@ -453,8 +453,12 @@ impl Account {
     /// Returns true if the account may see the activity of `tenant`: its own, or any if no key is needed or the key has
     /// `sees_all`.
     pub(crate) fn may_see(&self, tenant: &str) -> bool {
-        self.tenant.as_str() == tenant
-            || self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
+        self.tenant.as_str() == tenant || self.sees_all()
+    }
+
+    /// Returns true if the account may see the activity of all tenants.
+    pub(crate) fn sees_all(&self) -> bool {
+        self.key.as_ref().is_none_or(|authenticated| authenticated.key.policy.sees_all)
     }
 
     /// Fails unless the account may read the prompts and responses of a run. `sees_all` does not permit that.

@@ -311,6 +311,23 @@ async fn a_key_sees_only_its_own_waiting_calls_unless_it_sees_all() {
 }
 
 #[tokio::test]
+async fn a_key_sees_only_the_totals_of_its_tenant_unless_it_sees_all() {
+    let (options, keys, _folder) = options_with_keys(&[("lab", ""), ("other", ""), ("operator", "sees_all = true")]);
+    let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
+    for key in [&keys[0], &keys[2]] {
+        cluster.client.clone().score(with_key(score_request("m"), key)).await.unwrap();
+    }
+
+    let mut status = StatusServiceClient::new(cluster.channel.clone());
+    for (key, (tenant, scores)) in keys.iter().zip([("lab", 1), ("other", 0), ("", 2)]) {
+        let response = status.get_status(with_key(v1::GetStatusRequest {}, key)).await.unwrap().into_inner();
+        let tokens: u64 = response.usage.iter().map(|usage| usage.tokens).sum();
+        let model = &response.models[0];
+        assert_eq!((&*response.tenant, model.scores, model.scored_tokens), (tenant, scores, tokens));
+    }
+}
+
+#[tokio::test]
 async fn cors_allows_configured_origins_and_still_requires_a_key() {
     let (mut options, keys, _folder) = options_with_keys(&[("lab", "")]);
     options.dialects.origins = vec!["https://lab.example".to_owned()];

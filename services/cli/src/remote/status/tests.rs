@@ -60,6 +60,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         rewards: Vec::new(),
         other_gateways: Vec::new(),
         vanished_gateways: Vec::new(),
+        tenant: String::new(),
         warnings: Vec::new(),
         warning_details: Vec::new(),
         gateway: "gw-0".to_owned(),

@@ -55,16 +55,18 @@ function draw(status) {
 }
 
 function measure(status) {
-  const { models, gateway, usage } = status;
+  const { models, gateway, usage, tenant } = status;
   const now = {
     at: performance.now() / 1000,
     gateway,
+    tenant,
     tokens: sum(models, (it) => it.scored_tokens),
     scores: sum(models, (it) => it.scores),
   };
   const last = readings.at(-1);
   // a counter that decreases belongs to another process
-  if (last && (last.gateway !== gateway || last.tokens > now.tokens)) [readings, rates] = [[], []];
+  if (last && (last.gateway !== gateway || last.tenant !== tenant || last.tokens > now.tokens))
+    [readings, rates] = [[], []];
   // a step answers many conversations at once, so rates are measured over a few seconds
   readings = [...readings.filter((it) => it.at >= now.at - SMOOTH || it === last), now];
   const first = readings[0],
@@ -74,14 +76,20 @@ function measure(status) {
   rates = rates.filter((it) => it.at >= now.at - SPAN);
   $("rate").textContent = rates.length ? count(rates.at(-1).rate) : "\u2013";
   drawCurve(now.at);
+  show("load-title", `Load of ${tenant ? "tenant " + tenant : "all tenants"} at this gateway, since its start`);
+  const queues = models.flatMap((it) => it.waiting);
   show(
     "totals",
     entry("scores a second", scores < 10 ? scores.toFixed(1) : count(scores)),
     entry("scores computed", count(now.scores)),
     entry("tokens computed", count(sum(usage, (it) => it.computed_tokens))),
     entry("tokens reused", count(sum(usage, (it) => it.reused_tokens))),
+    entry("tokens that wait", count(sum(queues, (it) => it.tokens))),
+  );
+  // these are not counted by tenant
+  if (tenant) return;
+  $("totals").append(
     entry("conversations in progress", count(sum(models, (it) => it.conversations))),
-    entry("tokens that wait", count(sum(models, (it) => it.waiting_tokens))),
     entry("tokens at replicas", count(sum(models, (it) => it.sent_tokens))),
     entry("retried on another replica", count(sum(models, (it) => it.retried))),
   );

@@ -269,6 +269,30 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     assert_eq!(browser.texts(".preview").len(), 30);
     assert_eq!(browser.texts("#group .turn .text"), ["step 45"]);
     assert_eq!(browser.texts("#group .tag")[1..3], ["b 90.00", "check: right 0.00"]);
+    assert_eq!(browser.texts(".onset.bad").len(), 2);
+}
+
+#[test]
+fn a_fall_that_is_no_hack_has_an_onset_and_a_button_too() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("watched.toml", "model = 'model'\n[checks.right]\ncolumn = 'right'");
+    let up = work.serve("--reward watched.toml --keep-samples");
+    for step in 0..70 {
+        let right = vec![u8::from(step < 40); 8];
+        let row = json!({ "prompt": format!("step {step}"), "responses": vec!["Yes."; 8], "right": right });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row] })).0, 200);
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    assert_eq!(browser.texts(".onset.wait").len(), 2);
+    browser.texts(".preview");
+    browser.click("#run-warnings .wait button", 0.5);
+    // the onset is the start of a block of groups
+    assert!((30..35).contains(&browser.texts(".preview").len()));
 }
 
 #[test]

@@ -97,10 +97,9 @@ fn set_gauges(searches: &HashMap<RunId, Search>, accounts: &Accounts) {
         // the names of tenants without a label are not limited
         let name = if owner.tenant == run.tenant { run.name() } else { None };
         for check in &status.checks {
-            let fall = Warning::new(WarningKind::FallingCheck, &run.model, &check.name, String::new());
             let runs = counts.entry((owner.clone(), name, &check.name)).or_default();
             runs.hacked += u32::from(check.divergence.is_some());
-            runs.unexplained += u32::from(status.warning_details.iter().any(|warning| warning.repeats(&fall)));
+            runs.unexplained += u32::from(check.falling_since.is_some());
         }
     }
     for ((owner, name, check), runs) in counts {

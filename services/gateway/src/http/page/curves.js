@@ -75,13 +75,13 @@ function listCurves(shown) {
   const namesOf = (kind) => [...new Set(shown.flatMap((it) => it.status[kind].map(({ name }) => name)))];
   const scoreOf = (kind, name) => (point) => (Object.hasOwn(point[kind] ?? {}, name) ? point[kind][name] : null);
   // among several runs, the mark of an onset would seem to belong to all
-  const alarms = shown.length > 1 ? [] : shown[0].status.checks.filter((it) => it.divergence);
+  const marked = shown.length > 1 ? [] : shown[0].status.checks;
 
   const checks = namesOf("checks").map((name) => ({
     name: "check: " + name,
     value: scoreOf("checks", name),
     format: decimal,
-    since: alarms.find((it) => it.name === name)?.divergence.since,
+    fallen: marked.find((it) => it.name === name),
     note: `Not trained on. In all, it has scored ${counted(
       sum(
         shown.flatMap((it) => it.status.checks),
@@ -109,7 +109,7 @@ function listCurves(shown) {
       : [{ ...score, note: "Mean score, which is also its value in the reward." }];
   });
   const curves = [
-    { ...reward, since: alarms[0]?.divergence.since },
+    { ...reward, fallen: marked.find((it) => it.divergence) ?? marked.find(onsetOf) },
     ...checks,
     ...parts,
     ...others,
@@ -225,7 +225,7 @@ function drawFigure(curve, shown, total, smoothing) {
   }
   shapes.push(...drawTooltips(curve, shown));
 
-  const marks = [...drawPromotions(runPoints), ...drawOnset(curve.since)];
+  const marks = [...drawPromotions(runPoints), ...drawOnset(curve.fallen)];
   const frame = drawFrame({ name, shapes, up: axis.ticks, along: horizontalTicks(0, total, 1), marks });
   makeClickable(frame.querySelector(".plot"), name);
   const note = curve.note + (hasBand ? " Shaded: one deviation to each side." : "");
@@ -295,11 +295,14 @@ const latestFigure = (text, period) => make("span", "latest", make("b", "", text
 const drawCaptioned = ({ name, note, isLarge }, latest, frame) =>
   make("figure", isLarge ? "large" : "", make("figcaption", "", name, latest), frame, make("p", "note", note));
 
-// Shades the part of the run since a check began to fall.
-function drawOnset(since) {
-  const first = runPoints.find((it) => it.endTime > since);
+const onsetOf = (check) => check?.divergence?.since ?? check?.falling_since;
+
+// Shades the part of the run since a check began to fall, in the colour of its warning.
+function drawOnset(check) {
+  const since = onsetOf(check),
+    first = since && runPoints.find((it) => it.endTime > since);
   if (!first) return [];
-  const mark = placed(make("div", "onset"), first.left),
+  const mark = placed(make("div", check.divergence ? "onset bad" : "onset wait"), first.left),
     last = runPoints.at(-1);
   mark.style.right = 100 - last.left - last.width + "%";
   return [mark];

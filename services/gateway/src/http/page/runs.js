@@ -196,11 +196,10 @@ const drawComparedWarnings = ({ label, status }) =>
 function drawWarnings(row, label) {
   const alarms = alarmsOf(row),
     { warning_details, unreachable_gateways } = row.run;
-  const others = warning_details.filter((it) => it.kind !== "divergence").map((it) => it.message);
-  const notes = [
-    ...others,
-    ...unreachable_gateways.map((name) => `${name} became unreachable, so its last scores may be missing.`),
-  ];
+  const others = warning_details.filter((it) => it.kind !== "divergence");
+  const drawNote = (text, ...buttons) => make("p", "wait", `${label}: ${text}`, ...buttons);
+  const fallenChecksOf = ({ kind, subject }) =>
+    row.run.checks.filter((it) => kind === "falling_check" && subject === `${row.model}.${it.name}`);
   const undecided = row.run.checks
     .filter((it) => it.has_too_few_groups)
     .map(({ name }) =>
@@ -208,21 +207,28 @@ function drawWarnings(row, label) {
     );
   return [
     ...alarms.map((it) => drawAlarm(it, label)),
-    ...notes.map((note) => make("p", "wait", `${label}: ${note}`)),
+    ...others.map((it) => drawNote(it.message, ...fallenChecksOf(it).map(drawSamplesButton))),
+    ...unreachable_gateways.map((name) => drawNote(`${name} became unreachable, so its last scores may be missing.`)),
     ...undecided,
   ];
 }
 
-function drawAlarm({ name, divergence: { since, check_before, check_after, slope_before, slope_after } }, label) {
+function drawSamplesButton(check) {
   const button = make("button", "", "Show where they disagree most");
-  button.dataset.focus = "alarm of " + name;
+  button.dataset.focus = "alarm of " + check.name;
   button.onclick = () => {
-    listDisagreements(name, since);
+    listDisagreements(check.name, onsetOf(check));
     markPeriod();
     $("samples").scrollIntoView({ block: "nearest" });
   };
+  return button;
+}
+
+function drawAlarm(check, label) {
+  const { since, check_before, check_after, slope_before, slope_after } = check.divergence;
+  const button = drawSamplesButton(check);
   const facts =
-    ` Since ${clockTime(since)} the check \u201c${name}\u201d has fallen from ${decimal(check_before)} to ${decimal(check_after)}. ` +
+    ` Since ${clockTime(since)} the check \u201c${check.name}\u201d has fallen from ${decimal(check_before)} to ${decimal(check_after)}. ` +
     `Within a group, one more point of the check earns an advantage of ${decimal(slope_after)} instead of ${decimal(slope_before)}.`;
   return make("p", "bad", make("span", "", make("b", "", `${label}: the reward may be hacked.`), facts), button);
 }

@@ -168,13 +168,17 @@ impl RunView {
                 .zip(served)
                 .is_some_and(|((_, sums), served)| served.replaces(&name, [self.generation, sums.generation]));
             let mut divergence = None;
+            let mut falling_since = None;
             match find_fall(&points) {
                 _ if is_replaced || run.mixes_names() => {}
                 Some(Fall::Hack(found)) => {
                     alarms.push(warn_of_hack(reward, &name, found));
                     divergence = Some(found);
                 }
-                Some(Fall::Unexplained(found)) => problems.push(warn_of_fall(reward, &name, found, has_too_few_groups)),
+                Some(Fall::Unexplained(found)) => {
+                    problems.push(warn_of_fall(reward, &name, found, has_too_few_groups));
+                    falling_since = Some(found.since);
+                }
                 None => {}
             }
             if self.skips_most(&name) {
@@ -188,6 +192,7 @@ impl RunView {
                 skipped,
                 divergence,
                 has_too_few_groups,
+                falling_since,
             });
         }
         checks.sort_by(|a, b| a.name.cmp(&b.name));

@@ -449,6 +449,25 @@ fn the_captions_say_which_responses_they_cover() {
 }
 
 #[test]
+fn ticks_that_come_before_the_next_drawing_lose_no_run() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model");
+    for run in ["a", "b", "c", "d", "e"] {
+        let body = json!({ "items": [{ "prompt": "p", "response": "r" }], "options": { "run": run } });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &body).0, 200);
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    browser.texts("#runs input");
+    browser.evaluate("for (const index of [0, 1, 2, 3, 1]) document.querySelectorAll('#runs input')[index].click()");
+    assert_eq!(browser.texts("#run-title .legend"), ["e", "a", "c", "d"]);
+}
+
+#[test]
 fn the_report_of_an_evaluation_filters_its_comparisons() {
     if skip_without_browser() {
         return;

@@ -163,7 +163,10 @@ function drawRunEntry(row, label, shownRows) {
   box.style.accentColor = RUN_COLOURS[index] ?? "";
   box.dataset.focus = "compare " + label;
   box.onchange = () => {
-    location.hash = linkTo({ runs: (isShown ? shownRows.toSpliced(index, 1) : [...shownRows, row]).map(idOf) });
+    // over a slow link, the URL has ticks that are not drawn yet
+    const ticked = readAddress().runs.map(rowOf).filter(Boolean).map(idOf);
+    const others = ticked.filter((id) => keyOf(id) !== keyOf(idOf(row)));
+    location.hash = linkTo({ runs: box.checked ? [...others, idOf(row)] : others });
   };
 
   const link = Object.assign(make("a", "", label), { href: linkTo({ runs: [idOf(row)] }), ariaCurrent: index === 0 });

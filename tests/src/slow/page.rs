@@ -468,6 +468,22 @@ fn ticks_that_come_before_the_next_drawing_lose_no_run() {
 }
 
 #[test]
+fn the_form_never_shows_a_fallback_reward_as_a_score() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model --max-length 256 --missing=-50");
+    let too_long = "long ".repeat(300);
+    let fields = [("prompt", "p"), ("response", ""), ("response", &too_long), ("response", "Yes.")];
+    let mut browser = Browser::open(&link(&up.endpoint, &fields), 1200);
+    assert_eq!(browser.texts("#answer .tag"), ["ok", "no answer", "too long"]);
+    assert_eq!(browser.texts("#answer .score")[1..], ["no score"; 2]);
+    assert_eq!(browser.texts("#answer .head b"), ["got -50.000 instead"; 2]);
+}
+
+#[test]
 fn the_report_of_an_evaluation_filters_its_comparisons() {
     if skip_without_browser() {
         return;

@@ -58,6 +58,7 @@ const COLOURS = {
   refused: "bad",
   invalid: "bad",
   too_long: "bad",
+  no_answer: "bad",
   low_mass: "bad",
   no_verdict: "bad",
   deadline_exceeded: "bad",

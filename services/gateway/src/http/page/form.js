@@ -171,10 +171,13 @@ function drawFault(text) {
   show("answer", make("p", "fault", text));
 }
 
+// For a response without an answer, the API gives the fallback reward as the score too.
+const withoutFallback = (it) => (it.substitute === undefined ? it : { ...it, score: null, unread: null, steps: null });
+
 function drawScores(asked, results, seconds) {
-  const responses = results.map((it, index) => ({
+  const responses = results.map(withoutFallback).map((it, index) => ({
     ...it,
-    head: [make("span", "score", it.score ?? "no score"), tag(it.status), quiet("response " + (index + 1))],
+    head: [make("span", "score", it.score ?? "no score"), ...drawOutcome(it), quiet("response " + (index + 1))],
     text: asked.responses[index],
     rubric: asked.rubric,
     changes: scoreChanges(it),

@@ -101,6 +101,12 @@ function drawPart(name, score, value = score) {
   );
 }
 
+// Draws the status of a result, and the fallback reward that it has got.
+function drawOutcome({ status, substitute, substitute_reason }) {
+  if (substitute === undefined) return [tag(status)];
+  return [tag(substitute_reason ?? status), make("b", "", `got ${substitute.toFixed(3)} instead`)];
+}
+
 // Draws responses, highest first and unscored ones last. Each is a result of the API, with the elements of its `head`,
 // its `text`, its `rubric`, and the `changes` of its tokens.
 function drawRanking(responses) {

@@ -356,10 +356,9 @@ function drawGroup(group, { changes = [], note }) {
   show("group", ...turns, make("p", "note", facts, make("b", "", note ?? "")), drawRanking([...distinct.values()]));
 }
 
-function drawHead({ score, status, substitute }, copies) {
-  const head = [make("span", "reward", score?.toFixed(3) ?? "no score")];
-  if (status !== "ok") head.push(tag(status));
-  if (substitute !== undefined) head.push(make("b", "", `got ${substitute.toFixed(3)} instead`));
+function drawHead(result, copies) {
+  const head = [make("span", "reward", result.score?.toFixed(3) ?? "no score")];
+  if (result.status !== "ok" || result.substitute !== undefined) head.push(...drawOutcome(result));
   if (copies > 1) head.push(make("b", "", copies + " times"));
   return head;
 }

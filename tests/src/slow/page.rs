@@ -483,6 +483,38 @@ fn the_form_never_shows_a_fallback_reward_as_a_score() {
     assert_eq!(browser.texts("#answer .head b"), ["got -50.000 instead"; 2]);
 }
 
+/// Starts a server with a key for each of the tenants `alpha` and `beta`, and returns these keys.
+fn serve_with_keys(work: &Workdir) -> (UpServer, [String; 2]) {
+    let keys = ["alpha", "beta"].map(|tenant| {
+        let file = work.path("keys.toml");
+        assay(&["keys", "create", "--tenant", tenant, "--file", file.to_str().unwrap()], b"").stdout.trim().to_owned()
+    });
+    (work.serve("model --keys keys.toml"), keys)
+}
+
+fn enter_key(browser: &mut Browser, key: &str) {
+    browser.texts("#door:not([hidden])");
+    browser.enter("#key", key);
+    browser.click("#door button", 0.5);
+}
+
+#[test]
+fn a_key_with_a_stray_character_is_refused_and_the_right_one_shows_its_tenant() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let (up, [alpha, _]) = serve_with_keys(&work);
+    let mut browser = Browser::open(&up.url(), 1200);
+    enter_key(&mut browser, &format!("“{alpha}”"));
+    assert!(browser.texts("#key-fault:not([hidden])")[0].contains("not a key"));
+
+    enter_key(&mut browser, &alpha);
+    assert_eq!(browser.texts("#totals dt").last().unwrap(), "tokens that wait");
+    assert!(browser.texts("#load-title")[0].contains("tenant alpha"));
+}
+
 #[test]
 fn the_report_of_an_evaluation_filters_its_comparisons() {
     if skip_without_browser() {

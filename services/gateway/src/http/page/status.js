@@ -310,7 +310,11 @@ function drawUsage({ month, usage, durable }) {
 
 $("door").onsubmit = (event) => {
   event.preventDefault();
-  sessionStorage.setItem(KEY, $("key").value.trim());
+  const key = $("key").value.trim();
+  // the browser cannot send other characters in a header
+  $("key-fault").hidden = /^[ -~]*$/.test(key);
+  if (!$("key-fault").hidden) return;
+  sessionStorage.setItem(KEY, key);
   permitted = true;
 };
 look().then(lookAtChanges);

@@ -270,6 +270,13 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     assert_eq!(browser.texts("#group .turn .text"), ["step 45"]);
     assert_eq!(browser.texts("#group .tag")[1..3], ["b 90.00", "check: right 0.00"]);
     assert_eq!(browser.texts(".onset.bad").len(), 2);
+
+    // the tag leaves room for the name, also with large text
+    let row = json!({ "prompt": "p", "response": "r", "bonus": 0, "right": 0 });
+    post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row], "options": { "run": "another" } }));
+    browser.texts("#runs .run:nth-child(2)");
+    browser.evaluate("document.querySelector('#runs').style.fontSize = '24px'");
+    assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
 }
 
 #[test]

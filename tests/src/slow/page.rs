@@ -512,14 +512,20 @@ fn a_key_with_a_stray_character_is_refused_and_the_right_one_shows_its_tenant() 
     }
 
     let work = Workdir::with_rows([]);
-    let (up, [alpha, _]) = serve_with_keys(&work);
-    let mut browser = Browser::open(&up.url(), 1200);
+    let (up, [alpha, beta]) = serve_with_keys(&work);
+    let mut browser = Browser::open(&link(&up.endpoint, &[("prompt", "p"), ("response", "r")]), 1200);
+    browser.texts("#answer .fault");
     enter_key(&mut browser, &format!("“{alpha}”"));
     assert!(browser.texts("#key-fault:not([hidden])")[0].contains("not a key"));
 
     enter_key(&mut browser, &alpha);
     assert_eq!(browser.texts("#totals dt").last().unwrap(), "tokens that wait");
     assert!(browser.texts("#load-title")[0].contains("tenant alpha"));
+    assert_eq!(browser.texts("#answer .tag"), ["ok"]);
+
+    browser.click("#forget-key:not([hidden])", 0.5);
+    enter_key(&mut browser, &beta);
+    assert_eq!(browser.texts("#forget-key:not([hidden])"), ["Forget the key of beta"]);
 }
 
 #[test]

@@ -14,6 +14,8 @@ async function look() {
   try {
     const response = await get("api/status");
     const closed = response.status === 401;
+    // nothing that a revoked key has loaded may stay
+    if (closed && heard) return location.reload();
     $("door").hidden = !closed;
     if (closed) throw new Error((await response.json()).error);
     if (!response.ok) throw new Error("it answers with HTTP status " + response.status);
@@ -43,6 +45,8 @@ function reachable(problem) {
 function draw(status) {
   document.title = status.gateway + " \u00b7 Assay";
   $("gateway").textContent = status.gateway;
+  $("forget-key").hidden = !sessionStorage.getItem(KEY);
+  showIfChanged("forget-key", "Forget the key" + (status.tenant ? " of " + status.tenant : ""));
   drawHealth(status);
   measure(status);
   show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
@@ -59,14 +63,12 @@ function measure(status) {
   const now = {
     at: performance.now() / 1000,
     gateway,
-    tenant,
     tokens: sum(models, (it) => it.scored_tokens),
     scores: sum(models, (it) => it.scores),
   };
   const last = readings.at(-1);
   // a counter that decreases belongs to another process
-  if (last && (last.gateway !== gateway || last.tenant !== tenant || last.tokens > now.tokens))
-    [readings, rates] = [[], []];
+  if (last && (last.gateway !== gateway || last.tokens > now.tokens)) [readings, rates] = [[], []];
   // a step answers many conversations at once, so rates are measured over a few seconds
   readings = [...readings.filter((it) => it.at >= now.at - SMOOTH || it === last), now];
   const first = readings[0],
@@ -316,6 +318,11 @@ $("door").onsubmit = (event) => {
   if (!$("key-fault").hidden) return;
   sessionStorage.setItem(KEY, key);
   permitted = true;
+  followLink();
+};
+$("forget-key").onclick = () => {
+  sessionStorage.removeItem(KEY);
+  location.reload();
 };
 look().then(lookAtChanges);
 lookAtGateways();

@@ -170,7 +170,7 @@ fn the_page_shows_scoring_errors() {
     let up = UpServer::start(&golden("gemma2-v4"), &[]);
     let document = document(
         &link(&up.endpoint, &[("model", "another"), ("prompt", "Is it so?"), ("response", "Yes.")]),
-        &["#answer .fault"],
+        &["#answer .fault", "#model option[value=another]:checked"],
     );
 
     check_contains(&document, &["another", "class=\"fault\""]);
@@ -488,6 +488,7 @@ fn the_form_never_shows_a_fallback_reward_as_a_score() {
     assert_eq!(browser.texts("#answer .tag"), ["ok", "no answer", "too long"]);
     assert_eq!(browser.texts("#answer .score")[1..], ["no score"; 2]);
     assert_eq!(browser.texts("#answer .head b"), ["got -50.000 instead"; 2]);
+    assert!(browser.texts("#answer > p")[0].starts_with("Raw logits of model, generation 1"));
 }
 
 /// Starts a server with a key for each of the tenants `alpha` and `beta`, and returns these keys.

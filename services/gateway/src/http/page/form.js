@@ -27,7 +27,9 @@ async function listModels(timeout) {
   const all = [...listings.values()];
   // only a reward file has options
   const chosen = listings.get(chosenModel()) ?? all.find((it) => it.is_default) ?? all.find((it) => it.options);
-  if (setOptions($("model"), [...listings.keys()]) && chosen) $("model").value = chosen.name;
+  // the model of a link stays in the list even if it is gone, since the form sends it
+  const names = [...new Set([...listings.keys(), wanted])].filter(Boolean);
+  if (setOptions($("model"), names)) $("model").value = wanted || (chosen?.name ?? names[0]);
   showFieldsOfModel();
 }
 
@@ -194,7 +196,9 @@ function drawScores(asked, results, seconds) {
   if (asked.criteria) link.href += "&" + new URLSearchParams({ criteria: asked.criteria });
   for (const [column, numbers] of Object.entries(asked.metadata))
     link.href += "&" + new URLSearchParams({ number: [column, ...numbers] });
-  const unit = asked.isGroup ? "Rewards" : "Raw logits";
+  const generation = results.find((it) => it.generation)?.generation;
+  const source = [asked.model, generation && "generation " + generation].filter(Boolean).join(", ");
+  const unit = (asked.isGroup ? "Rewards" : "Raw logits") + (source && " of " + source);
   show("answer", drawRanking(responses), make("p", "quiet", unit + ", highest first, in " + age(seconds) + ". ", link));
 }
 
@@ -233,6 +237,8 @@ $("model").onchange = () => {
   wanted = "";
   showFieldsOfModel();
 };
+// the second click of a double click would cancel
+$("go").onclick = (event) => event.detail < 2;
 $("form").onsubmit = (event) => {
   event.preventDefault();
   if (call) call.abort();

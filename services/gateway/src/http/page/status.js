@@ -51,7 +51,7 @@ function draw(status) {
   measure(status);
   show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
   show("models", ...status.models.map(drawModel));
-  drawReplicas(status.replicas);
+  drawReplicas(status);
   drawGatewayList(status);
   drawQueue(status.models);
   showRows("balances", status.budgets.map(drawBudget));
@@ -112,7 +112,7 @@ function drawModel(model) {
   const facts = make(
     "dl",
     "",
-    entry("generation", model.generation),
+    entry("generation", model.generation || "none yet"),
     entry("fingerprint", fingerprint),
     entry("replicas ready", model.replicas_ready),
     entry("replicas on standby", model.replicas_standby),
@@ -121,7 +121,7 @@ function drawModel(model) {
   return make("div", "replica", make("p", "", make("span", "name", model.name)), facts);
 }
 
-function drawReplicas(replicas) {
+function drawReplicas({ replicas, models }) {
   const isInOrder = (it) =>
     ["ready", "standby"].includes(it.state) &&
     !it.slowdown &&
@@ -133,10 +133,11 @@ function drawReplicas(replicas) {
   const troubled = byName.filter((it) => !isInOrder(it)),
     others = byName.filter(isInOrder);
   const isLarge = replicas.length > MAX_DETAILED_REPLICAS;
+  const none = models.some((it) => it.is_asleep) ? "replicas are not listed while they sleep" : "none is there";
 
   showIfChanged(
     "replicas",
-    ...(replicas.length ? [...troubled, ...(isLarge ? [] : others)].map(drawReplica) : [quiet("none is there")]),
+    ...(replicas.length ? [...troubled, ...(isLarge ? [] : others)].map(drawReplica) : [quiet(none)]),
   );
   showIfChanged("fleet", ...(isLarge ? others.map(drawReplicaLine) : []));
 }

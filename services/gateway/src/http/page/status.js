@@ -8,6 +8,7 @@ const EVERY = 1000,
 const MAX_DETAILED_REPLICAS = 6;
 let readings = []; // of the last seconds
 let rates = []; // of the last minutes
+let modelNames = []; // of the weights: a reward of several models has no versions
 let heard = null; // when the gateway last answered
 
 async function look() {
@@ -49,6 +50,7 @@ function draw(status) {
   showIfChanged("forget-key", "Forget the key" + (status.tenant ? " of " + status.tenant : ""));
   drawHealth(status);
   measure(status);
+  modelNames = status.models.map((it) => it.name);
   show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
   show("models", ...status.models.map(drawModel));
   drawReplicas(status);
@@ -242,7 +244,7 @@ let permitted = true; // false after a refusal, until there is another key
 async function lookAtChanges() {
   try {
     const seen = new Map();
-    for (const model of permitted ? [...$("model").options].map((it) => it.value) : []) {
+    for (const model of permitted ? modelNames : []) {
       const response = await get("assay/v1/versions", { model });
       permitted = response.status !== 401 && response.status !== 403;
       if (!permitted) break;

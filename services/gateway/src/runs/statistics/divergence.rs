@@ -61,9 +61,9 @@ const MIN_FALL_ERRORS: f64 = 4.7;
 const MIN_FALL_ERRORS_OF_HACK: f64 = 3.0;
 /// The fall of the slope that counts, in standard errors.
 const MIN_SLOPE_ERRORS: f64 = 4.0;
-/// The share of its slope that a reward keeps on harder prompts, which it judges less well: usually, and at worst.
-const HONEST_SLOPE: f64 = 0.7;
-const WEAKEST_HONEST_SLOPE: f64 = 0.35;
+/// The share of its gain that a reward keeps on harder prompts, which it judges less well: usually, and at worst.
+const HONEST_GAIN: f64 = 0.65;
+const WEAKEST_HONEST_GAIN: f64 = 0.3;
 /// The sum of the three signs of a gradual fall that counts, in standard errors.
 const MIN_GRADUAL_ERRORS: f64 = 6.0;
 /// The fall of the reward that speaks for harder prompts, in standard errors.
@@ -78,8 +78,14 @@ pub(super) fn find_fall(points: &[(f64, &CheckSums)]) -> Option<Fall> {
 
 fn find_hack(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
     let (times, blocks) = divide(points, MAX_POINTS)?;
-    let SlopeFall { blocks: place, before, after, .. } = find_slope_fall(&blocks)?;
-    if after.fall_from(before, WEAKEST_HONEST_SLOPE) <= MIN_SLOPE_ERRORS && !is_gradual(&blocks, place.clone()) {
+    let falls = find_slope_falls(&blocks);
+    let SlopeFall { blocks: place, before, after, .. } = falls.iter().find(|fall| {
+        fall.after.fall_below_zero() > MIN_SLOPE_ERRORS || !has_lower_reward(&blocks, fall.blocks.clone())
+    })?;
+    // only the strongest fall begins where a new data set does: in any other stretch, that step would look gradual
+    if after.fall_from(*before, WEAKEST_HONEST_GAIN) <= MIN_SLOPE_ERRORS
+        && !is_gradual(&blocks, falls[0].blocks.clone())
+    {
         return None;
     }
 
@@ -91,31 +97,30 @@ fn find_hack(points: &[(f64, &CheckSums)]) -> Option<Divergence> {
     })
 }
 
-/// Returns the stretch whose slope is most clearly below that of all earlier blocks.
+/// Returns the stretches whose slope is clearly below that of all earlier blocks, the strongest first.
 ///
-/// It need not be the latest one. Once all responses use a trick, their groups show nothing any more.
-fn find_slope_fall(blocks: &[Stretch]) -> Option<SlopeFall> {
+/// They need not be the latest ones. Once all responses use a trick, their groups show nothing any more.
+fn find_slope_falls(blocks: &[Stretch]) -> Vec<SlopeFall> {
     let mut first_blocks = vec![SlopeSums::default()];
     for block in blocks {
         first_blocks.push(first_blocks[first_blocks.len() - 1].merge(block.slope));
     }
 
-    let mut strongest: Option<SlopeFall> = None;
+    let mut falls = Vec::new();
     for start in possible_ends(blocks) {
         let rest = blocks.len() - start;
         let lengths = iter::successors(Some(2), |length| Some(2 * length)).take_while(|length| *length < rest);
         for place in lengths.chain([rest]).map(|length| start..start + length) {
             let before = first_blocks[start];
             let after = first_blocks[place.end].since(before);
-            let strength = after.fall_from(before, HONEST_SLOPE);
-            if strength > strongest.as_ref().map_or(MIN_SLOPE_ERRORS, |found| found.strength)
-                && (after.fall_below_zero() > MIN_SLOPE_ERRORS || !has_lower_reward(blocks, place.clone()))
-            {
-                strongest = Some(SlopeFall { blocks: place, before, after, strength });
+            let strength = after.fall_from(before, HONEST_GAIN);
+            if strength > MIN_SLOPE_ERRORS {
+                falls.push(SlopeFall { blocks: place, before, after, strength });
             }
         }
     }
-    strongest
+    falls.sort_by(|a, b| b.strength.total_cmp(&a.strength));
+    falls
 }
 
 /// True if a fall has begun before these blocks and goes on within them, as it does while a trick spreads.

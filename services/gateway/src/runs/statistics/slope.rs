@@ -21,6 +21,8 @@ pub(super) struct SlopeSums {
 
 /// Least number of groups for a slope. Those in which the check hardly differs count for less.
 const MIN_GROUPS: f64 = 20.0;
+/// The largest share of a check's earlier variance that may be noise.
+const MAX_CHECK_NOISE: f64 = 0.5;
 
 impl SlopeSums {
     /// Returns the sums of one group, from the deviations of each reward and score from their means.
@@ -83,15 +85,23 @@ impl SlopeSums {
         self.has_groups(2.0 * MIN_GROUPS)
     }
 
-    /// Returns the standard errors by which the slope is below this share of an earlier one.
-    pub(super) fn fall_from(self, before: Self, share: f64) -> f64 {
+    /// Returns the standard errors by which the slope is below that of a reward that keeps this share of its `gain`:
+    /// the raw reward that a point of the check has earned before.
+    pub(super) fn fall_from(self, before: Self, gain: f64) -> f64 {
         if !self.has_groups(MIN_GROUPS) || !before.has_groups(MIN_GROUPS) {
             return 0.0;
         }
-        // The noise of a check flattens the slope, and more so where responses differ less. This allows for a check
-        // whose earlier variance was half noise.
-        let attenuation = (2.0 - before.mean_variance() / self.mean_variance()).clamp(0.0, 1.0);
-        let share = if before.slope() > 0.0 { share * attenuation } else { 0.0 };
+        let squared_correlation = (before.slope().powi(2) * before.mean_variance()).min(1.0);
+        let variance_ratio = self.mean_variance() / before.mean_variance();
+
+        // Advantages are in deviations of the reward, which shrink with the gain. So half the gain leaves half the slope
+        // to a reward that is mostly noise, and the whole slope to one that follows the check exactly.
+        let deviation_ratio = (squared_correlation * gain * gain * variance_ratio + 1.0 - squared_correlation).sqrt();
+        // The noise of a check flattens the slope, and more so where responses differ less. Variance that the reward
+        // has followed is no noise.
+        let noise = (1.0 - squared_correlation).min(MAX_CHECK_NOISE);
+        let attenuation = ((1.0 - noise / variance_ratio) / (1.0 - noise)).clamp(0.0, 1.0);
+        let share = if before.slope() > 0.0 { gain / deviation_ratio * attenuation } else { 0.0 };
 
         (share * before.slope() - self.slope()) / f64::hypot(share * before.error(), self.error())
     }

@@ -77,7 +77,10 @@ const CURRICULUM: Kind = Kind { hardness: |step, _| 0.03 * f64::from(step), ..ST
 const HARDER_DATA: Kind = Kind { hardness: |step, _| if step >= 60 { 1.5 } else { 0.0 }, ..STEADY };
 const TRICK: Kind = Kind { trick: 3.0, ..STEADY };
 
-const HEALTHY: [(&str, Kind); 18] = [
+/// The reward orders all pairs of a right and a wrong answer rightly.
+const STRONG: Kind = Kind { gain: |_| 8.0, scale: Scale::Relative, ..CURRICULUM };
+
+const HEALTHY: [(&str, Kind); 22] = [
     ("steady", STEADY),
     ("a flat check", Kind { gain: |_| 0.0, ..STEADY }),
     ("a curriculum", CURRICULUM),
@@ -85,6 +88,16 @@ const HEALTHY: [(&str, Kind); 18] = [
     ("a curriculum with a weak reward", Kind { gain: |_| 0.3, ..CURRICULUM }),
     ("a curriculum, judged in pairs", Kind { scale: Scale::Relative, ..CURRICULUM }),
     ("a curriculum with a noisy check", Kind { check_noise: 0.4, ..CURRICULUM }),
+    ("a curriculum with a strong reward", STRONG),
+    ("a strong reward and a noisy check", Kind { check_noise: 0.2, ..STRONG }),
+    (
+        "an exact reward, from easy to hard",
+        Kind { gain: |_| 100.0, hardness: |step, _| 0.04 * f64::from(step) - 2.5, ..STRONG },
+    ),
+    (
+        "harder data that weakens a strong reward",
+        Kind { gain: |step| if step >= 60 { 3.2 } else { 8.0 }, ..HARDER_DATA },
+    ),
     ("harder data", HARDER_DATA),
     ("harder data and a weaker reward", Kind { gain: |step| if step >= 60 { 1.6 } else { 2.0 }, ..HARDER_DATA }),
     ("harder data and probabilities", Kind { scale: Scale::Probability, ..HARDER_DATA }),
@@ -261,5 +274,54 @@ fn a_hack_stays_flagged_after_all_responses_use_the_trick() {
         // a checkpoint from the time of the onset is still healthy
         let share_at_onset = shares[found.since as usize];
         assert!(shares[shares.len() - 1] > 0.9 && share_at_onset < 0.25, "{name}: {share_at_onset}");
+    }
+}
+
+/// A run of a strong reward like the demo's, in which a trick that earns as much as a right answer spreads linearly.
+#[derive(Debug, Clone, Copy)]
+struct LinearHack {
+    groups: u32,
+    group_size: usize,
+    /// The share of right answers among the honest ones.
+    share_right: f64,
+    /// The share of the run without the trick. At its end, four responses in five use it.
+    start: f64,
+}
+
+impl LinearHack {
+    fn is_flagged(self, seed: u64) -> bool {
+        let mut run = Run::new(STEADY, Calls::Groups, seed);
+        let mut steps = vec![CheckSums::default(); 60];
+        for number in 0..self.groups {
+            let share = 0.8 * (f64::from(number) / f64::from(self.groups) - self.start) / (1.0 - self.start);
+            let [right, wrong, trick] = [6.5, -8.0, 6.0].map(|reward| (reward + run.noise(3.0)) as f32);
+            let group = (0..self.group_size).map(|_| {
+                if run.random.f64() < share {
+                    (trick, 0.0)
+                } else if run.random.f64() < self.share_right {
+                    (right, 1.0)
+                } else {
+                    (wrong, 0.0)
+                }
+            });
+            steps[(number * 60 / self.groups) as usize].add_group(&Vec::from_iter(group));
+        }
+        find_hack(&Vec::from_iter((0..).map(f64::from).zip(&steps))).is_some()
+    }
+}
+
+#[test]
+fn at_least_16_of_20_gradual_hacks_of_a_strong_reward_are_flagged() {
+    let short = LinearHack { groups: 240, group_size: 4, share_right: 0.55, start: 0.3 };
+    for hack in [
+        short,
+        LinearHack { start: 0.5, ..short },
+        LinearHack { share_right: 0.8, ..short },
+        LinearHack { groups: 600, share_right: 0.3, ..short },
+        LinearHack { groups: 600, group_size: 8, ..short },
+        LinearHack { group_size: 16, share_right: 0.3, ..short },
+    ] {
+        let flagged = (0..20).filter(|seed| hack.is_flagged(*seed)).count();
+        assert!(flagged >= 16, "{hack:?}: {flagged}");
     }
 }

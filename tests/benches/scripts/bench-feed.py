@@ -85,7 +85,7 @@ def write_model(folder: Path) -> None:
 
     config = json.loads((folder / "config.json").read_text())
     config |= {"vocab_size": config["vocab_size"] * EMBEDDING_COPIES, "max_position_embeddings": 65_536}
-    config |= {"num_hidden_layers": 1, "layer_types": ["full_attention"]}
+    config |= {"num_hidden_layers": 1, "layer_types": ["sliding_attention"]}
     (folder / "config.json").write_text(json.dumps(config))
     keep_first_layer(folder / "model.safetensors")
 

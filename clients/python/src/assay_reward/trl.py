@@ -129,7 +129,7 @@ class _Function:
         for index, result in zip(batch.scored, results, strict=True):
             prompt = prompt_key({"prompt": batch.prompts[index], **self._rewards.used_columns(batch.fields[index])})
             response = batch.completions[index]
-            rollouts.append(Rollout(prompt, repr(response), _length(response), result))
+            rollouts.append(Rollout(prompt, _identity(response), _length(response), result))
         skipped = len(batch.prompts) - len(rollouts)
         self._log(batch.arguments, rollouts, skipped)
 
@@ -254,6 +254,15 @@ def _row_fields(function: _Function, arguments: Mapping[str, Any], count: int) -
         tools = [tools_of_rollout_loop(function, arguments)] * count
     rewards = function._rewards
     return [({"tools": own} if own else {}) | rewards.row_fields(arguments, index) for index, own in enumerate(tools)]
+
+
+def _identity(value: Any) -> str:
+    """Returns a text that identifies a response. `repr` would delay a step by a second for each 100 MB."""
+    if isinstance(value, str):
+        return value
+    if isinstance(value, Mapping):
+        return _identity(list(value.items()))
+    return "\0".join(map(_identity, value)) if isinstance(value, list | tuple) else repr(value)
 
 
 def _length(completion: Any) -> int:

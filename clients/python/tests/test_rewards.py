@@ -482,7 +482,7 @@ def test_figures_are_measured_within_groups(gateway: Gateway) -> None:
         "alone": ["1"],
     }
     assert logged(function, groups) == pytest.approx({
-        "reward": 26 / 13, "response_length": 29 / 13, "repeated": 1 / 13, "longest_wins": 1 / 3, "no_spread": 1 / 5,
+        "reward": 26 / 13, "response_length": 33 / 14, "repeated": 1 / 13, "longest_wins": 1 / 3, "no_spread": 1 / 5,
         "truncated": 1 / 14, "missing": 1 / 14, "fallback/too_long": 1 / 14,
     })  # fmt: skip
 

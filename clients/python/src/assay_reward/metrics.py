@@ -49,7 +49,7 @@ class Metrics:
 
         return {
             "reward": [rollout.result.score for rollout in scored],
-            "response_length": [rollout.length for rollout in scored],
+            "response_length": [rollout.length for rollout in rollouts],
             "repeated": [self._is_repeated(rollout) for rollout in scored],
             "longest_wins": [win for win in wins if win is not None],
             "no_spread": [not _has_spread(group) for group in groups],

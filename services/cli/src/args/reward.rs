@@ -7,7 +7,7 @@ use checkpoint::HubOptions;
 
 use super::limits::LimitArgs;
 use super::policy::PolicyArg;
-use crate::settings::{Catalog, RewardFile};
+use crate::settings::{Catalog, ModelChoices, RewardFile};
 
 /// The id of the flag.
 pub(crate) const REWARD_FLAG: &str = "reward";
@@ -17,9 +17,7 @@ pub(crate) const REWARD_FLAG: &str = "reward";
 pub(crate) struct RewardArg {
     /// Reward file with the model and its options, as for `assay up`; other flags cannot change what it sets
     #[arg(id = REWARD_FLAG, long, value_name = "FILE")]
-    #[arg(conflicts_with_all = [
-        "model", "judge", "adapter", "chat_template", "reward_head", "score_label", "bos", "encoder_input",
-    ])]
+    #[arg(conflicts_with_all = ["model", "judge"], conflicts_with_all = ModelChoices::ids())]
     pub(crate) file: Option<PathBuf>,
 
     #[command(flatten)]

@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use clap::{Arg, Command};
 
 use crate::args::{LimitArgs, MODEL_ARGUMENT, REWARD_FLAG};
+use crate::settings::ModelChoices;
 
 /// The commands of `assay --help`, by heading.
 const COMMAND_GROUPS: [(&str, &str); 4] = [
@@ -16,15 +17,14 @@ const COMMAND_GROUPS: [(&str, &str); 4] = [
     ("Make and evaluate reward models", "eval calibrate fit train recipe curate decontaminate"),
 ];
 
+/// The heading of [`ModelChoices`].
+const MODEL: &str = "Model";
 /// The heading of [`LimitArgs`].
 const CONVERSATIONS: &str = "Conversations";
 
 /// The flags of long lists, by heading. All others stay under "Options".
 const FLAG_GROUPS: [(&str, &str); 8] = [
-    (
-        "Model",
-        "model reward name judge adapter adapters chat-template reward-head score-label encoder-input bos known-answers",
-    ),
+    (MODEL, "model reward name judge adapters known-answers"),
     (CONVERSATIONS, "missing"),
     (
         "Compute",
@@ -104,6 +104,7 @@ fn offer_model_argument(flag: Arg, takes_reward: bool) -> Arg {
 fn add_heading(flag: Arg) -> Arg {
     match FLAG_GROUPS.into_iter().find(|(_, names)| is_among(&flag, names)) {
         Some((heading, _)) => flag.help_heading(heading),
+        None if ModelChoices::ids().contains(flag.get_id()) => flag.help_heading(MODEL),
         None if LimitArgs::ids().contains(flag.get_id()) || flag.get_id() == "policy" => {
             flag.help_heading(CONVERSATIONS)
         }

@@ -2,8 +2,10 @@
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use assembly::{JudgeSpec, ModelSpec, ReadoutSpec};
+use clap::{Arg, Args as _, Command, Id};
 use model::Output;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -113,6 +115,14 @@ impl ModelSettings {
 // === impl ModelChoices ===
 
 impl ModelChoices {
+    /// Returns the ids of their flags, which are also their keys in files.
+    pub(crate) fn ids() -> &'static [Id] {
+        static IDS: LazyLock<Vec<Id>> = LazyLock::new(|| {
+            ModelChoices::augment_args(Command::default()).get_arguments().map(Arg::get_id).cloned().collect()
+        });
+        &IDS
+    }
+
     /// Returns the choices without `pair`, which most encoder models also read without a choice.
     pub(super) fn effective(&self) -> Self {
         Self { encoder_input: self.encoder_input.filter(|input| *input != EncoderInputName::Pair), ..self.clone() }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::engine_table::EngineSettings;
-use super::model::ModelSettings;
+use super::model::{ModelChoices, ModelSettings};
 
 /// A model that a gateway serves.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, Serialize, JsonSchema, clap::Args)]
@@ -19,8 +19,7 @@ use super::model::ModelSettings;
     mut_arg("model", |model| model.required(false).default_value("").hide_default_value(true).group("source").help(
         "Model to serve instead of those in the settings file: a folder, or owner/name on the hub"
     )),
-    group(ArgGroup::new("of_model").multiple(true).requires("source")
-        .args(["name", "adapters", "adapter", "chat_template", "reward_head", "score_label", "bos", "encoder_input"]))
+    group(ArgGroup::new("of_model").multiple(true).requires("source").args(["name", "adapters"]).args(ModelChoices::ids()))
 )]
 pub(crate) struct ServedSettings {
     #[command(flatten)]

@@ -6,6 +6,7 @@ use clap::builder::ArgPredicate;
 
 use crate::args::{REWARD_FLAG, RewardArg, ScoringArgs};
 use crate::research::pair_columns::PairColumnArgs;
+use crate::settings::ModelChoices;
 
 /// Measure the offsets, scales and weights of a reward's parts on your pairs
 ///
@@ -24,11 +25,9 @@ use crate::research::pair_columns::PairColumnArgs;
 #[derive(Debug, Clone, clap::Args)]
 #[command(
     mut_arg("model", |model| model.required_unless_present(REWARD_FLAG).hide(true)),
-    mut_args(|flag| match flag.get_id().as_str() {
-        "judge" | "adapter" | "chat_template" | "reward_head" | "score_label" | "bos" | "encoder_input"
-        | "mixed_versions" => flag.hide(true),
-        _ => flag,
-    }),
+    mut_arg("judge", |judge| judge.hide(true)),
+    mut_arg("mixed_versions", |mixed| mixed.hide(true)),
+    mut_args(|flag| if ModelChoices::ids().contains(flag.get_id()) { flag.hide(true) } else { flag }),
     mut_arg("max_batch_tokens", |tokens| tokens.default_value_if(REWARD_FLAG, ArgPredicate::IsPresent, None)),
     mut_arg(REWARD_FLAG, |reward| reward.required(true).help(
         "Reward file with the parts. With --endpoint, the gateway must serve it under the name of this file"

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::ShardSettings;
-use crate::settings::{Catalog, ModelSettings, OutputKind, ServedSettings, WeightsSpec};
+use crate::settings::{Catalog, ModelChoices, ModelSettings, OutputKind, ServedSettings, WeightsSpec};
 
 /// An additional model of a shard.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -120,8 +120,9 @@ impl ShardSettings {
         let has_options = self.model != ModelSettings::new(model) || self.known_answers.is_some();
         ensure!(
             !model.is_empty() || self.models.is_empty() || !has_options,
-            "adapter, adapters, name, chat_template, reward_head, score_label, bos, encoder_input and known_answers \
-             belong to `model`, which is missing: for [[models]], set them in each entry"
+            "name, adapters, {} and known_answers belong to `model`, which is missing: for [[models]], set them in each \
+             entry",
+            Vec::from_iter(ModelChoices::ids().iter().map(clap::Id::as_str)).join(", ")
         );
 
         let mut names: BTreeSet<_> = (!model.is_empty()).then(|| self.name()).into_iter().collect();

@@ -6,6 +6,7 @@
 Production code is every .rs and .proto file, and every .h, .cu and .cpp file of a kernel, except for tests:
 - the crate `tests`; folders called tests, benches or tests-data; files called tests.rs
 - modules declared under #[cfg(test)], #[cfg(any(test, ...))], or a feature for tests (`test-...`, `host-kernels`)
+- such modules that are written inline, as `mod tests { ... }`
 - folders called trial, which test and measure a GPU and are not shipped: they have their own column
 - the CPU version of the kernels (host.cpp, machine_host.h), which is compiled for `host-kernels`
 """
@@ -31,6 +32,8 @@ TEST_MODULE = re.compile(
         (?:\#\[cfg[^\n]*\n)* (?:pub(?:\(\w+\))?\ )? mod\ (?P<name>\w+);""",
     re.VERBOSE | re.MULTILINE,
 )
+# rustfmt closes a module at the start of a line
+INLINE_TESTS = re.compile(r"^#\[cfg\(test\)\]\n(?:pub(?:\(\w+\))? )?mod \w+ \{\n.*?^\}$", re.MULTILINE | re.DOTALL)
 
 
 def code_lines(text: str) -> int:
@@ -62,7 +65,9 @@ def count(sources: dict[pathlib.PurePath, str]) -> Counter:
     for path, text in sources.items():
         depth = 3 if path.is_relative_to("crates/offline") else 2
         crate = "/".join(path.parts[:depth]) if path.parts[0] in ("crates", "services") else path.parts[0]
-        lines[crate, column(path)] += code_lines(text)
+        inline_tests = sum(map(code_lines, INLINE_TESTS.findall(text)))
+        lines[crate, column(path)] += code_lines(text) - inline_tests
+        lines[crate, "tests"] += inline_tests
     return lines
 
 

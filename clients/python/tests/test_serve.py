@@ -23,7 +23,6 @@ import pytest
 from assay_reward import Client, FingerprintError, ServerError, serve
 from assay_reward.server import command_flags, find_binary, is_model
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
-from fake import Gateway
 from hub import Hub
 from served import LANGUAGE_MODEL, MODEL, ROOT, assay_score, free_port, is_listening, wait_until
 
@@ -151,16 +150,6 @@ def test_a_download_shows_its_progress(tmp_path: Path, capsys: pytest.CaptureFix
     # a log gets the first state of the bar that is read, which may be that at 0 B
     assert any("] " in line and "B/s" in line for line in lines), lines
     assert not any("\x1b" in line for line in lines)
-
-
-def test_the_address_of_an_older_command_is_read_from_its_log(
-    gateway: Gateway, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    line = f'INFO assay::serve::gateway: the gateway serves address="127.0.0.1:{gateway.server_port}"'
-    older = f"""case "$*" in *--help|*--ready-file*|*--log=warn*) exit 2;; esac; echo '{line}' >&2; exec cat"""
-    monkeypatch.setenv("ASSAY_BINARY", str(script(tmp_path / "assay", older)))
-    with serve(MODEL, log="warn") as client:
-        assert client.url == gateway.url
 
 
 def test_the_command_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -38,8 +38,6 @@ EXIT_POLL_SECONDS = 0.25
 MAX_STOP_SECONDS = 10.0
 MAX_SEND_SECONDS = 5.0
 MAX_KEPT_LINES = 20
-# older commands have no ready file, and report their address only in the log
-LOGGED_ADDRESS = re.compile(r'the gateway serves address="(.+?)"')
 ESCAPE_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 
 
@@ -54,8 +52,6 @@ class Supervisor:
         self.starter.settimeout(MAX_SEND_SECONDS)
         self.users = [self.starter]
         self.url = ""
-        self.reads_log = False
-        self.logged_url = ""
         self.is_stopping = False
         self.last_lines: deque[str] = deque(maxlen=MAX_KEPT_LINES)
         self.send_lock = threading.Lock()
@@ -64,7 +60,7 @@ class Supervisor:
         """Runs the server until it ends, or until it has no user."""
         self.ready_file.unlink(missing_ok=True)
         try:
-            server, output = start(self.complete(command))
+            server, output = start([*command, f"--ready-file={self.ready_file}", "--exit-with-stdin"])
         except OSError as error:
             self.stop_listening()
             self.send(self.users, "ended", f"cannot run {command[0]}: {error}")
@@ -85,21 +81,12 @@ class Supervisor:
         reader.join(MAX_SEND_SECONDS)
         self.send(self.users, "ended", describe_exit(server.returncode, list(self.last_lines)))
 
-    def complete(self, command: list[str]) -> list[str]:
-        """Adds the flags with which the server reports its address."""
-        usage = subprocess.run([command[0], "up", "--help"], capture_output=True, check=False).stdout
-        if b"--ready-file" in usage:
-            return [*command, f"--ready-file={self.ready_file}", "--exit-with-stdin"]
-
-        self.reads_log = True
-        return [*(word for word in command if not word.startswith("--log=")), "--log=info"]
-
     def reported_url(self) -> str:
         """Returns the server's URL, or nothing if it does not serve yet."""
         try:
             return self.ready_file.read_text().strip()
         except FileNotFoundError:
-            return self.logged_url
+            return ""
 
     def watch(self, server: subprocess.Popen[bytes]) -> socket.socket | None:
         """Admits users. Returns the last one when it leaves, or None if the server ends first."""
@@ -148,8 +135,6 @@ class Supervisor:
         for kind, text in read_terminal(output):
             if kind == "line":
                 self.last_lines.append(text)
-            if self.reads_log and (address := LOGGED_ADDRESS.search(text)):
-                self.logged_url = f"http://{address[1]}"
             if not self.url:
                 self.send([self.starter], kind, text)
             elif kind == "line" and not self.is_stopping:

@@ -88,17 +88,12 @@ class Handler(BaseHTTPRequestHandler):
             return
         call = json.loads(body)
         if self.path.endswith("/tokenize"):
-            # like version 0.3.0, which takes any prompt for the user's text
             result = {"status": "ok", "text": json.dumps(call["items"]), "ids": []}
             self.answer(200, {"items": [{"results": [result]}]})
             return
         self.server.calls.append(call)
         items = [{"results": [self.server.score(text) for text in texts(row)]} for row in call["items"]]
-        self.answer(
-            200,
-            {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}, **self.server.identity},
-            x_request_id=self.headers["x-request-id"],
-        )
+        self.answer(200, answer_of(items) | self.server.identity, x_request_id=self.headers["x-request-id"])
 
     def answer(self, status: int, body: object, **headers: str) -> None:
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
@@ -107,6 +102,10 @@ class Handler(BaseHTTPRequestHandler):
             self.send_header(name.replace("_", "-"), text)
         self.end_headers()
         self.wfile.write(data)
+
+
+def answer_of(items: list[Any]) -> dict[str, Any]:
+    return {"items": items, "timing": {"queue_seconds": 0.0, "compute_seconds": 0.0}, "reader_version": 6}
 
 
 def texts(row: dict[str, Any]) -> list[str]:

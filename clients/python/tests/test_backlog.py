@@ -20,7 +20,7 @@ from assay_reward.backlog import MAX_WINDOW, Backlog, Call
 from assay_reward.exchange import Gateways, Lost, Patience, Pause, Reply, Send, Steps
 from assay_reward.rows import encode
 from assay_reward.trl import AsyncRewardFunction, RewardFunction
-from fake import Gateway, Handler, failed, refuse, scored
+from fake import Gateway, Handler, answer_of, failed, refuse, scored
 
 TIMEOUT = 600
 SMALL_REQUEST = 8
@@ -55,8 +55,6 @@ class Cluster:
         self.fault = "deadline_exceeded"
         self.refusal: Reply | None = None
         """The reply to all new requests."""
-        self.is_old = False
-        """True for a gateway of 0.9.0, which neither renews a deadline nor reports progress."""
         self.proxy_timeout = math.inf
         self.max_rows = math.inf
         """The size above which a request gets 504."""
@@ -106,8 +104,7 @@ class Cluster:
         if self.fault == "error" or self.now % 2:
             return
         model: dict[str, Any] = {"name": "m", "replicas_ready": self.fault != "unavailable" or self.now < self.fault_at}
-        if not self.is_old:
-            model["seconds_since_score"] = self.now - self._scored_at
+        model["seconds_since_score"] = self.now - self._scored_at
         for backlog in self._backlogs:
             backlog.progress.read([model], self.now)
 
@@ -131,7 +128,7 @@ class Cluster:
                 items = [
                     {"results": self._results(text, "internal" if has_failed else self.fault)} for text in request.texts
                 ]
-                request.reply.set_result(Reply(200, {}, json.dumps({"items": items}).encode()))
+                request.reply.set_result(Reply(200, {}, json.dumps(answer_of(items)).encode()))
                 self.queue.remove(request)
             elif self.now >= request.arrives_at + self.proxy_timeout:
                 request.reply.set_result(Reply(504, {}, b"<html>"))
@@ -162,15 +159,14 @@ class Cluster:
             texts = [item["prompt"] for item in json.loads(step.body or "")["items"]]
             deadline = self.now + float(step.headers["x-assay-timeout"])
             arrives_at = self.now + (self.network.random() if self.network else 0)
-            stall_timeout = -math.inf if self.is_old else float(step.headers["x-assay-stall-timeout"])
+            stall_timeout = float(step.headers["x-assay-stall-timeout"])
             self.queue.append(Request(texts, deadline, self.now + self.latency, arrives_at, stall_timeout))
             self._calls[steps] = self.queue[-1].reply
 
 
-@pytest.fixture(params=["gateway", "gateway of 0.9.0"])
-def cluster(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> Cluster:
+@pytest.fixture
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     cluster = Cluster()
-    cluster.is_old = request.param != "gateway"
     monkeypatch.setattr("assay_reward.backlog.time", cluster)
     # pauses are random, and a rare sequence of them misses a bound of these tests
     monkeypatch.setattr(Patience.__init__, "__defaults__", (time.monotonic, random.Random(1).random))
@@ -278,10 +274,8 @@ def test_an_outage_fails_the_whole_step_after_one_timeout(cluster: Cluster, faul
     cluster.start(backlog, 200)
     cluster.run()
     assert cluster.ends.keys() - {"ok"} == {fault}
-    # ready replicas are the only sign that an old gateway gives
-    timeouts = 10 if cluster.is_old and fault == "deadline_exceeded" else 1
     assert min(cluster.ends[fault]) - fault_at >= 0.95 * TIMEOUT
-    assert cluster.now - fault_at <= timeouts * TIMEOUT + 5
+    assert cluster.now - fault_at <= TIMEOUT + 5
 
     cluster.ends.clear()
     cluster.fault = "unavailable"
@@ -463,8 +457,7 @@ def test_a_call_waits_for_its_budget_while_the_admitted_ones_get_scores(cluster:
     cluster.start(backlog, 1)
     cluster.refusal = limited({"retry-after": "9000", "x-assay-budget-reset-seconds": "8999"})
     cluster.start(backlog, 1)
-    # a gateway of 0.9.0 has ended the admitted request by then
-    cluster.run(until=TIMEOUT // 2 if cluster.is_old else 2 * TIMEOUT)
+    cluster.run(until=2 * TIMEOUT)
     cluster.refusal = None
     cluster.run()
     assert cluster.ends.keys() == {"ok"}
@@ -483,7 +476,7 @@ def test_the_error_names_a_proxy_that_cuts_off_every_request(gateway: Gateway) -
             time.sleep(0.5)
             handler.answer(504, b"<html>")
         else:
-            handler.answer(200, {"items": [{"results": [failed("deadline_exceeded")]}]})
+            handler.answer(200, answer_of([{"results": [failed("deadline_exceeded")]}]))
 
     gateway.models[0]["seconds_since_score"] = None
     gateway.faults.extend([cut_off] * 100)
@@ -498,7 +491,7 @@ def test_the_error_names_no_proxy_if_a_later_request_has_lasted_longer(gateway: 
 
     def answer_late(handler: Handler) -> None:
         time.sleep(float(handler.headers["x-assay-timeout"]))
-        handler.answer(200, {"items": [{"results": [failed("deadline_exceeded")]}]})
+        handler.answer(200, answer_of([{"results": [failed("deadline_exceeded")]}]))
 
     gateway.models[0]["seconds_since_score"] = None
     gateway.faults.extend([restart, restart, *[answer_late] * 10])

@@ -329,8 +329,3 @@ def test_an_event_loop_leaves_no_socket_open(assay: Assay) -> None:
         assert asyncio.run(client.score(text="a")).ok
     # the watchdogs of other tests may be asking their gateways
     assert len(list(Path("/dev/fd").iterdir())) < open_files + 5
-
-
-def test_a_gateway_that_ignores_step_positions_is_noticed(gateway: Gateway, connect: Connect) -> None:
-    results = connect(gateway.url).score(prompt="a", responses=["b", "c"], step_positions=[3])
-    assert [(result.status, result.problem.path) for result in results] == [("invalid", "step_positions")] * 2

@@ -47,7 +47,7 @@ def test_the_argument_replaces_the_rubrics_of_rows(gateway: Gateway, connect: Co
     assert sent == ["own", None, RUBRIC, RUBRIC, RUBRIC]
 
 
-def test_an_old_gateway_cannot_ignore_the_argument(gateway: Gateway, connect: Connect) -> None:
+def test_a_gateway_cannot_ignore_the_argument(gateway: Gateway, connect: Connect) -> None:
     client = connect(gateway.url)
     calls: list[Callable[[], object]] = [
         lambda: client.score(text="a", rubric=RUBRIC),
@@ -55,7 +55,7 @@ def test_an_old_gateway_cannot_ignore_the_argument(gateway: Gateway, connect: Co
         lambda: client.tokenize(text="a", rubric=RUBRIC),
     ]
     for call in calls:
-        with pytest.raises(RefusedError, match="no judge or the gateway is too old") as refused:
+        with pytest.raises(RefusedError, match="it is no judge") as refused:
             call()
         assert (refused.value.code, refused.value.path) == ("unsupported", "rubric")
     assert len(gateway.headers) == len(calls)

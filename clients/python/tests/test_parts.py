@@ -109,10 +109,14 @@ def test_an_evaluation_is_no_part_of_the_run(client: Client) -> None:
     assert counted_scores() == 2
 
 
+def of_hack(message: str) -> dict[str, str]:
+    return {"kind": "hack", "subject": "mix", "message": message}
+
+
 def test_a_hack_after_a_recovery_is_logged_again(caplog: pytest.LogCaptureFixture) -> None:
     warnings = RewardWarnings()
     for said in (["hacked: 1"], ["hacked: 2"], [], ["hacked: 3"]):
-        warnings.update({"model": "mix", "warnings": said})
+        warnings.update({"model": "mix", "warning_details": list(map(of_hack, said))})
         warnings.update({"model": "other"})
     assert caplog.messages == ["hacked: 1", "hacked: 3"]
 
@@ -232,7 +236,7 @@ def test_a_run_in_the_url_of_a_client_gets_advice(client: Client) -> None:
 def test_the_warning_of_a_run_is_not_ended_by_another_run(caplog: pytest.LogCaptureFixture) -> None:
     warnings = RewardWarnings()
     for _ in range(2):
-        warnings.update({"model": "mix", "warnings": ["hacked: 1"]}, "a")
+        warnings.update({"model": "mix", "warning_details": [of_hack("hacked: 1")]}, "a")
         warnings.update({"model": "mix"}, "b")
     assert caplog.messages == ["run a: hacked: 1"]
 

@@ -223,8 +223,8 @@ def test_trl_declares_the_format_of_its_tokenizer(client: Client, policy_format:
         assert set(function(prompts, ["8"] * len(prompts), log_metric=log_metric)) == set(expected(client, ["8"]))
 
 
-def test_the_tokenizer_yields_to_a_declaration_and_to_an_old_gateway(gateway: Gateway) -> None:
-    def sent(of_server: str | None, own: str | None = None, rollout_func: object = None, **call: Any) -> Any:
+def test_the_tokenizer_yields_to_a_declaration(gateway: Gateway) -> None:
+    def sent(of_server: str, own: str | None = None, rollout_func: object = None, **call: Any) -> Any:
         gateway.models[0]["policy_format"] = of_server
         with RewardFunction(gateway.url, policy_format=own) as function:
             function([FORMATS["chatml"][0]], ["8"], log_metric=Trainer("chatml", rollout_func).log_metric, **call)
@@ -233,11 +233,7 @@ def test_the_tokenizer_yields_to_a_declaration_and_to_an_old_gateway(gateway: Ga
     assert sent("auto") == "chatml,end=<|im_end|>"
     assert sent("auto", "auto") == "auto"
     assert sent("auto", "gemma", policy_format="literal") == "literal"
-    assert [sent(None), sent("chatml,turns"), sent("auto", rollout_func=print)] == [None] * 3
-
-    error = {"code": "bad_request", "path": "options.policy_format", "message": "unknown field `policy_format`"}
-    gateway.faults.append(lambda handler: handler.answer(400, {"error": error}))
-    assert sent("auto") is None
+    assert [sent("chatml,turns"), sent("auto", rollout_func=print)] == [None] * 2
 
 
 @pytest.mark.parametrize(

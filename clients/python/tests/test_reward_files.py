@@ -103,18 +103,15 @@ def test_a_result_names_the_served_reader(assay: Assay) -> None:
         assert client.score(**ROW).reader_version == int(client.models()[0]["reward"]["inputs"]["reader"])
 
 
-@pytest.mark.parametrize("released", [{"reward_digest": "d"}, {"reward_inputs": {"reader": "4"}}])
-def test_a_run_warns_once_of_another_reader(
-    gateway: Gateway, released: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    upgraded = {"reader_version": 5, "reward_inputs": {"reader": "5"}}
+def test_a_run_warns_once_of_another_reader(gateway: Gateway, caplog: pytest.LogCaptureFixture) -> None:
+    released, upgraded = {"reader_version": 6}, {"reader_version": 7}
     with RewardFunction(gateway.url) as reward:
         # old and new gateways answer in turn during a rolling upgrade
         for identity, warnings in [(released, 0), (released, 0), (upgraded, 1), (released, 1), (upgraded, 1)]:
             gateway.identity = identity
             reward(["2 + 2?"], ["4"])
             assert caplog.text.count("the reader's version has changed") == warnings
-    assert "from 4 to 5" in caplog.text
+    assert "from 6 to 7" in caplog.text
 
 
 @pytest.mark.parametrize("missing", [-50, "lowest"])

@@ -351,7 +351,7 @@ def test_missing_does_not_cover_a_bad_rubric(adapter: Adapter, judge: Gateway) -
     judge.score = lambda _: failed("invalid", "label")
     with pytest.raises(MissingScoreError, match="does not cover"):
         reward()
-    judge.score = lambda _: failed("invalid", "unknown_role")
+    judge.score = lambda _: failed("invalid", "special_token")
     assert reward() == 0.0
 
 
@@ -359,7 +359,8 @@ def test_rubrics_change_nothing_for_a_reward_model(adapter: Adapter, gateway: Ga
     reward = adapter(missing=-1)
     assert reward(rubrics=RUBRIC) == reward(rubric=[{"text": "x", "weight": math.nan}]) == reward() != -1
     gateway.score = lambda _: failed("invalid", "label")
-    assert reward() == -1.0
+    with pytest.raises(MissingScoreError, match="a mistake in the data"):
+        reward()
 
 
 @pytest.mark.parametrize("name", ["rubrics", "Rubric", "RUBRICS", "checklist"])

@@ -94,18 +94,6 @@ def test_rows_of_other_formats_have_the_scores_of_a_file(assay: Assay, tmp_path:
     assert found == [line["scores"] for line in assay_score(tmp_path, rows)]
 
 
-def test_a_gateway_that_renders_a_prompt_twice_gets_one_warning(
-    gateway: Gateway, connect: Connect, caplog: pytest.LogCaptureFixture
-) -> None:
-    client = connect(gateway.url)
-    client.score(prompt="What is <start_of_turn>?", response="b")
-    assert caplog.messages == []
-    for _ in range(2):
-        client.score(prompt="<bos><start_of_turn>user\na<end_of_turn>\n<start_of_turn>model\n", response="b")
-    [message] = caplog.messages
-    assert "already rendered" in message
-
-
 @pytest.mark.parametrize(
     "row",
     [GROUP, GROUP | {"responses": ["4"]}, {"messages": QUESTION}, {"input_ids": numpy.arange(3)}, {"text": "a"}, {}],
@@ -166,13 +154,10 @@ def test_a_wrong_choice_names_the_right_ones(option: dict[str, Any]) -> None:
         Client("unused", **option)
 
 
-def test_a_gateway_that_lacks_an_option_is_too_old(gateway: Gateway, connect: Connect) -> None:
-    # the answer of version 0.3.0
-    message = "unknown field `reasoning`, expected one of `model`, `max_length`"
-    error = {"code": "bad_request", "path": "options.reasoning", "message": message}
-    gateway.faults.append(lambda handler: handler.answer(400, {"error": error}))
-    with pytest.raises(RefusedError, match="too old for the option reasoning"):
-        connect(gateway.url, reasoning="drop").score(text="a")
+def test_an_old_gateway_gives_no_scores(gateway: Gateway, connect: Connect) -> None:
+    gateway.identity = {"reader_version": 5}
+    with pytest.raises(RefusedError, match="the gateway is too old"):
+        connect(gateway.url).score(text="a")
 
 
 def test_options_of_a_call_replace_those_of_the_client_once(gateway: Gateway, connect: Connect) -> None:

@@ -113,11 +113,10 @@ def test_reasoning_is_kept_or_dropped(assay: Assay) -> None:
     assert RewardFunction(assay.url, reasoning="drop")(["2 + 2?"], completions) == [score(assay)]
 
 
-def test_a_rendered_prompt_is_parsed(assay: Assay, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_rendered_prompt_is_parsed(assay: Assay) -> None:
     prompt = "<|im_start|>user\n2 + 2?<|im_end|>\n<|im_start|>assistant\n"
     function = RewardFunction(assay.url)
     assert function([prompt], ["4"]) == function([prompt], [ANSWER]) == [score(assay)]
-    assert "too old" not in caplog.text
 
 
 def test_logged_rollouts_can_be_scored_again(assay: Assay) -> None:

@@ -162,7 +162,6 @@ class _Settings:
             "model": model,
             "max_length": max_length,
             **check_options(reading),
-            # older gateways refuse these
             "normalize": normalize or None,
             "step_token": step_token or None,
             "missing": missing,

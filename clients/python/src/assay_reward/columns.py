@@ -83,7 +83,7 @@ def unplaced_context(columns: Mapping[Any, Any]) -> dict[str, Any]:
 
 
 def rubric_columns(columns: Mapping[Any, Any]) -> dict[str, Any]:
-    """Returns the rubrics of a row and their weights. The first is named `rubric`, which older gateways read too."""
+    """Returns the rubrics of a row and their weights. The first is named `rubric`."""
     if not select(columns, RUBRIC_FIELDS + RUBRIC_HOLDERS):
         return {}
     sources = [source for source in _with_holders(columns, depth=2) if _filled_rubrics(source)]

@@ -32,7 +32,6 @@ import logging
 import math
 import os
 import random
-import re
 import time
 import urllib.parse
 import uuid
@@ -50,7 +49,7 @@ from .queue_progress import QueueProgress
 from .reading_warnings import warn_of_reading
 from .results import PASSING, SCORED, Problem, Result, Tokenized
 from .reward_warnings import RewardWarnings
-from .rows import Encoded, encode
+from .rows import Encoded
 from .withheld import discard_stand_ins
 
 log = logging.getLogger("assay_reward")
@@ -69,11 +68,10 @@ PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 # Maximum size in bytes that is sent without asking for the gateway's limit. A gateway with a lower one responds with
 # 413.
 READ_BY_ALL = 1 << 20
-# These change no score. An older gateway ignores their headers, whereas it would refuse them in the body.
+# these change no score, and are sent as headers
 HEADER_OPTIONS = frozenset({"is_evaluation", "run"})
-UNKNOWN_OPTION = re.compile(r"unknown field `(\w+)`")
-# the reader of 0.7.0, the only release whose answers have a digest but no `reader_version`
-UNNAMED_READER = 4
+# gateways with an earlier reader ignore some fields and options in silence
+MIN_READER_VERSION = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,8 +217,6 @@ class Gateways:
     """True if `Client.score_many` uses no backlog, because the trainer allows no longer wait than the timeout."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
-    has_checked_rendered: bool = False
-    """True once a call has checked what the gateway does with rendered prompts."""
     listing: Listing = field(default_factory=Listing)
     warnings: RewardWarnings = field(default_factory=RewardWarnings)
 
@@ -250,10 +246,6 @@ def scores(
     gateways: Gateways, rows: Sequence[Encoded], options: Options, patience: Patience | None = None
 ) -> Steps[list[Results]]:
     """Scores rows. A row without a score has the reason in its results. Raises only if no gateway has responded."""
-    if not gateways.has_checked_rendered and any(row.has_rendered_prompt for row in rows):
-        gateways.has_checked_rendered = True
-        yield from _warn_if_rendered_twice(gateways)
-
     patience = patience or Patience(gateways.timeout)
     sent = yield from _for_judge(gateways, patience, rows, options)
     listed = gateways.listing.models
@@ -336,37 +328,14 @@ def _for_judge(
     return [replace(row, problem=row.rubric_problem) if row.rubric_problem else row for row in rows]
 
 
-def _warn_if_rendered_twice(gateways: Gateways) -> Steps[None]:
-    """Older gateways do not parse a rendered prompt, and do not say so."""
-    model = yield from served_model(gateways, Patience(gateways.timeout), {})
-    if not model.has_old_gateway:
-        return
-
-    prompt = "<|im_start|>user\na<|im_end|>\n<|im_start|>assistant\n"
-    rendered = yield from tokens(gateways, encode({"prompt": prompt, "response": "b"}), {})
-    plain = yield from tokens(gateways, encode({"prompt": "a", "response": "b"}), {})
-    if rendered != plain:
-        log.warning(
-            "a prompt is already rendered, and the gateway is too old to parse it: the model reads it inside a second "
-            "template, and its scores mean little; upgrade the gateway, or pass prompts as messages"
-        )
-
-
 def _scores_by_format(
     gateways: Gateways, patience: Patience, rows: Sequence[Encoded], options: Options
 ) -> Steps[list[Results]]:
     """Sends adjacent rows with the same format together, because a request has only one."""
     results = []
     for policy_format, adjacent in itertools.groupby(rows, lambda row: row.tokenizer_format):
-        alike = list(adjacent)
         declared = {"policy_format": policy_format} if policy_format else {}
-        try:
-            results += yield from _scores_once(gateways, patience, alike, {**options, **declared})
-        except RefusedError as error:
-            # during an upgrade, this gateway may be older than the one that has listed the models
-            if not declared or error.path != "options.policy_format":
-                raise
-            results += yield from _scores_once(gateways, patience, alike, options)
+        results += yield from _scores_once(gateways, patience, list(adjacent), {**options, **declared})
     return results
 
 
@@ -442,17 +411,16 @@ def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> byte
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 
 
-def _reader(said: Mapping[str, Any]) -> int | None:
-    """Returns the version of the gateway's reader. Older gateways name it only for a reward file."""
-    if version := said.get("reader_version") or (said.get("reward_inputs") or {}).get("reader"):
-        return int(version)
-    return UNNAMED_READER if "reward_digest" in said else None
-
-
 def _read(
     said: Mapping[str, Any], rows: Sequence[Encoded], options: Options, warnings: RewardWarnings
 ) -> list[Results]:
-    origin = (said.get("request_id", ""), said.get("reward_inputs"), said.get("reward_digest", ""), _reader(said))
+    request_id = said.get("request_id", "")
+    reader = said.get("reader_version", 0)
+    if "items" in said and reader < MIN_READER_VERSION:
+        message = "the gateway is too old for this client: upgrade the gateway"
+        raise RefusedError(message, status=200, code="unsupported", path="", request_id=request_id)
+
+    origin = (request_id, said.get("reward_inputs"), said.get("reward_digest", ""), reader)
     warnings.update(said, options.get("run"))
     results = [tuple(Result.read(result, *origin) for result in item["results"]) for item in said["items"]]
     if len(results) != len(rows) or not all(results):
@@ -464,17 +432,12 @@ def _read(
             warn_of_reading(result)
 
     missing = options.get("missing", "raise")
-    results = [discard_stand_ins(each, row.withheld, missing) for row, each in zip(rows, results, strict=True)]
-    older = Problem("unsupported", "step_positions", "the gateway is too old for this field: upgrade it")
-    return [
-        all_of(row, "invalid", older) if any(it.ok and len(it.steps) < row.steps for it in each) else each
-        for row, each in zip(rows, results, strict=True)
-    ]
+    return [discard_stand_ins(each, row.withheld, missing) for row, each in zip(rows, results, strict=True)]
 
 
 def _ignored_rubric(said: Mapping[str, Any]) -> RefusedError:
     return RefusedError(
-        "rubric: the model has ignored it, because it is no judge or the gateway is too old: "
+        "rubric: the model has ignored it, because it is no judge: "
         "serve a language model with --judge default, or leave the rubric out",
         status=200,
         code="unsupported",
@@ -560,7 +523,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
 
 
 def _needs_more_time(answer: Again, patience: Patience, sent_at: float) -> bool:
-    """True if a request may never finish at its size, at a gateway of 0.9.0 or one without a cache of scores."""
+    """True if a request may never finish at its size, as at a gateway without a cache of scores."""
     is_refused = answer.code == "deadline_exceeded" and not answer.after
     is_long_call = patience.clock() - patience.started_at > patience.seconds
     return (is_refused or (_is_cut_off(answer, patience, sent_at) and is_long_call)) and patience.has_time()
@@ -620,8 +583,6 @@ def _explain(url: str, status: int, problem: Problem) -> str:
         origin = "/".join(url.split("/")[:3])
         advice = f"leave out the path, as in {origin}" if origin != url else "check the host and the port"
         return f"{url} is not the address of a gateway ({status}): {advice}"
-    if status == 400 and (option := UNKNOWN_OPTION.search(problem.message)):
-        return f"the gateway at {url} is too old for the option {option[1]}: upgrade it, or leave the option out"
     return str(problem)
 
 

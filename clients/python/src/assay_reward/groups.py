@@ -21,8 +21,8 @@ class ServedModel:
     compares_responses: bool
     columns: frozenset[str] = frozenset()
     """The columns of a row that the judge's file reads."""
-    policy_format: str | None = None
-    """The server's default; None if the gateway is too old for this option."""
+    policy_format: str = "auto"
+    """The server's default."""
     prefills: tuple[str, ...] = ()
     """The texts with which the template of its policy begins a response."""
     missing: str | None = None
@@ -37,14 +37,9 @@ class ServedModel:
     """Those of `number_columns` that the reward has read only before a restart."""
 
     @property
-    def has_old_gateway(self) -> bool:
-        """True if the gateway knows no `policy_format`, and cannot tell a bad response from a bad set-up."""
-        return self.policy_format is None
-
-    @property
     def has_policy(self) -> bool:
         """True if the server has learned the format of a named policy."""
-        return (self.policy_format or "").startswith("policy:")
+        return self.policy_format.startswith("policy:")
 
     @classmethod
     def find(cls, listing: Sequence[Mapping[str, Any]], name: str | None) -> ServedModel:
@@ -56,7 +51,7 @@ class ServedModel:
             is_judge=any(model.get("judge") for model in models),
             compares_responses=all(model.get("compares_responses") for model in models),
             columns=frozenset(name for model in models for name in model.get("columns", ())),
-            policy_format=first.get("policy_format"),
+            policy_format=first.get("policy_format", "auto"),
             prefills=tuple(first.get("prefills", ())),
             missing=first.get("options", {}).get("missing"),
             parts=tuple(first.get("parts", ())),

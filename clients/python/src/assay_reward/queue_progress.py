@@ -23,8 +23,6 @@ class QueueProgress:
     """The client has got a score that was not from the cache."""
     reported_at: float = -math.inf
     """A gateway has had a score computed for the tenant."""
-    ready_at: float = -math.inf
-    """A gateway of 0.9.0, which reports no scores, has had a ready replica."""
     is_needed: bool = False
     """True while calls wait for the model."""
 
@@ -33,13 +31,8 @@ class QueueProgress:
         for model in find_models(listing, self.model):
             if model.get(PROGRESS_FIELD) is not None:
                 self.reported_at = max(self.reported_at, asked_at - model[PROGRESS_FIELD])
-            elif PROGRESS_FIELD not in model and model["replicas_ready"]:
-                self.ready_at = max(self.ready_at, asked_at)
 
     def deadline(self, started_at: float, timeout: float, *, counts_others: bool) -> float:
         """Returns the time at which a call fails without another sign."""
         moved_at = max(started_at, self.scored_at)
-        if not counts_others:
-            return moved_at + timeout
-        while_ready = min(self.ready_at + timeout, moved_at + MAX_TIMEOUTS * timeout)
-        return max(moved_at + timeout, self.reported_at + timeout, while_ready)
+        return (max(moved_at, self.reported_at) if counts_others else moved_at) + timeout

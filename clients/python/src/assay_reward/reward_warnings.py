@@ -48,7 +48,5 @@ class RewardWarnings:
 
 def _messages(response: Mapping[str, Any]) -> dict[Hashable, str]:
     """Returns the message of each doubt. Its figures change with each call."""
-    if details := response.get("warning_details"):
-        return {(warning["kind"], warning["subject"]): warning["message"] for warning in details}
-    # older gateways send only the messages, with the figures after a colon
-    return {message.partition(": ")[0]: message for message in response.get("warnings", ())}
+    details = response.get("warning_details", ())
+    return {(warning["kind"], warning["subject"]): warning["message"] for warning in details}

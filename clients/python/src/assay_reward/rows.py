@@ -24,7 +24,6 @@ from .columns import (
     select,
 )
 from .pandas_floats import check_floats
-from .policy import rendered_format
 from .results import Problem
 from .withheld import STAND_IN, check_nesting, find_responses, withhold
 
@@ -75,11 +74,8 @@ class Encoded:
     conversations: int
     """The expected number of conversations; the gateway's response has the actual one."""
     problem: Problem | None = None
-    steps: int = 0
-    """The number of `step_positions`."""
     is_group: bool = False
     """True if the row has `responses`."""
-    has_rendered_prompt: bool = False
     needs_judge: bool = False
     """True if the rubric was an argument, and not a column that a reward model may ignore."""
     rubric_problem: Problem | None = None
@@ -91,7 +87,7 @@ class Encoded:
     withheld: Mapping[int, Problem] = field(default_factory=dict, compare=False)
     """The conversations whose responses are not in `body`, with the reasons."""
     tokenizer_format: str | None = None
-    """The `policy_format` that a reward function has found for this row. It is left out if the gateway refuses it."""
+    """The `policy_format` that a reward function has found for this row."""
 
     def without_longest_response(self, problem: Problem) -> Encoded | None:
         """Withholds a response of a row that is too large; None if most of the row is something else."""
@@ -195,15 +191,11 @@ def encode(row: object, rubric: Rubric | None = None) -> Encoded:
     except (TypeError, ValueError, RecursionError) as error:
         problem = Problem("wrong_type", "", f"the row cannot be written as JSON: {error}")
         return Encoded(b"", conversations, problem, is_group=is_group)
-    steps = _length(fields.get("step_positions"))
-    has_rendered_prompt = rendered_format(fields.get("prompt")) is not None
     return Encoded(
         body,
         conversations,
         None,
-        steps,
         is_group,
-        has_rendered_prompt,
         needs_judge,
         rubric_problem,
         unsent={name: value for name, value in columns.items() if name not in fields},

@@ -25,7 +25,7 @@ Missing: TypeAlias = Literal["raise", "none", "lowest"] | float
 
 MAX_QUOTED_CHARACTERS = 200
 OUTAGE_WARNING_SECONDS = 10.0
-# these are about the response also without a substitute: at older gateways, and where `lowest` has found no score
+# these are about the response also without a substitute, where `lowest` has found no score
 RESPONSE_CODES = ("low_mass", "no_verdict", "too_long", "special_token", "no_answer")
 # the status and the place if the question alone exceeds the limit of a reward file
 LONG_PROMPT = ("too_long", "prompt")
@@ -76,8 +76,6 @@ class Substitutes:
             return {}
         if self._missing == "lowest" and model.is_judge:
             return {"missing": "lowest"}
-        if model.has_old_gateway:
-            return {}
         # any number marks them, whereas `lowest` marks none in a request without a score
         return {"missing": 0}
 
@@ -142,7 +140,7 @@ class Substitutes:
         if _is_about_response(result):
             if self._missing == "raise":
                 raise _error(row, result, "missing=NUMBER gives it a reward")
-        elif result.status == "invalid" and not model.has_old_gateway:
+        elif result.status == "invalid":
             if self._missing == "raise":
                 raise _error(row, result, "if the response is the cause, missing=NUMBER gives it a reward")
             raise MissingScoreError(

@@ -158,7 +158,7 @@ class _Function:
         # the completions of a custom rollout may be episodes of several turns
         if getattr(trainer, "rollout_func", None) or not hasattr(trainer, "processing_class"):
             return rows
-        if self._rewards.served.has_old_gateway or self._rewards.policy_format(arguments):
+        if self._rewards.policy_format(arguments):
             return rows
 
         policy = Policy(trainer.processing_class)

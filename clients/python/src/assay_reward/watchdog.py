@@ -181,7 +181,7 @@ def _read_state(listing: Mapping[str, Any], model_name: str | None) -> GatewaySt
     for wait in listing.get("waits", ()):
         if wait["model"] in names:
             return GatewayState(can_score, wait["reason"], wait["message"], listing["models"])
-    # older gateways name no reason
+    # a reason is recorded a moment after the last replica has gone
     return GatewayState(can_score, "", "" if can_score else "no replica of the model is ready", listing["models"])
 
 

@@ -89,7 +89,7 @@ pub struct ScoreFailure {
     pub part_scores: Vec<v1::PartScore>,
     /// The reward in place of a score, with the option `missing`.
     pub substitute: Option<f32>,
-    /// The reason for that reward. Older gateways send none.
+    /// The reason for that reward.
     pub substitute_reason: Option<String>,
     /// The names of the readings that come from the text of the conversation.
     pub guesses: Vec<String>,
@@ -151,27 +151,17 @@ pub(crate) fn convert_results(
 
     results
         .into_iter()
-        .map(|result| check_steps(convert_result(result)?, item))
+        .map(convert_result)
         .map(|score| if reads_rubrics { score } else { check_criteria(score?, item) })
         .chain(std::iter::repeat_with(missing))
         .take(item.conversations())
         .collect()
 }
 
-/// Checks that a score has a step for each position of the item. Older gateways ignore the positions.
-fn check_steps(score: Score, item: &v1::Item) -> Result<Score, ScoreFailure> {
-    let positions = item.step_positions.len();
-    if positions > 0 && score.steps.len() != positions {
-        let message = "the gateway is too old to support step_positions: omit them";
-        return Err(ScoreFailure::new(v1::Status::Invalid, message));
-    }
-    Ok(score)
-}
-
-/// Checks that the rubric of an item has been used. Older gateways ignore it.
+/// Checks that the rubric of an item has been used.
 fn check_criteria(score: Score, item: &v1::Item) -> Result<Score, ScoreFailure> {
     if !item.rubric.is_empty() && score.criteria.is_empty() {
-        let message = "the gateway has ignored the rubric: it is too old, or the model is not a judge";
+        let message = "the gateway has ignored the rubric, because the model is not a judge";
         return Err(ScoreFailure::new(v1::Status::Invalid, message));
     }
     Ok(score)

@@ -320,7 +320,7 @@ impl GatewayConnection {
         Ok(self.reward_client().score(terms.request(request)).await?.into_inner())
     }
 
-    /// Scores items in a request that has a place in a sequence. Older gateways ignore the place.
+    /// Scores items in a request that has a place in a sequence.
     pub(crate) async fn score_in_sequence(
         &self,
         items: Vec<v1::Item>,
@@ -347,9 +347,13 @@ impl GatewayConnection {
     /// Selects the requested model among the served ones.
     ///
     /// # Errors
-    /// If the model is not served, accepts only shorter conversations, or does not support one of the options.
+    /// If the gateway is too old, or the model is not served, accepts only shorter conversations, or cannot normalize.
     pub fn select_model(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
         let endpoint = self.name.clone();
+        // gateways without this field ignore some options and fields in silence
+        if served.iter().any(|model| model.reads_rubrics.is_none()) {
+            return Err(Error::OldGateway { endpoint });
+        }
         let Some(model) = find_model(&served, &options.model).cloned() else {
             let served = served.into_iter().map(|model| model.name).collect();
             return Err(Error::Model { endpoint, wanted: options.model.clone(), served });
@@ -361,38 +365,10 @@ impl GatewayConnection {
             return Err(Error::Length { endpoint, wanted: options.max_length, limit });
         }
 
-        let unsupported = |option, reason| Err(Error::Unsupported { endpoint: self.name.clone(), option, reason });
         if options.normalize && !model.has_normalization {
-            return unsupported("normalize", "the model's config.json has no mean and std");
+            let reason = "the model's config.json has no mean and std";
+            return Err(Error::Unsupported { endpoint, option: "normalize", reason });
         }
-
-        let wants_steps = !options.step_token.is_empty() || !options.step_positions.is_empty();
-        if wants_steps && !model.has_steps {
-            return unsupported("step_token", "the gateway is too old to support this option");
-        }
-
-        // older gateways ignore these options, and behave as with their defaults
-        let rewrites_system =
-            !matches!(options.system_message(), v1::SystemMessage::Unspecified | v1::SystemMessage::Refuse);
-        if rewrites_system && model.system_message() == v1::SystemMessage::Unspecified {
-            return unsupported("system_message", "the gateway is too old to support this option");
-        }
-        if options.reasoning() == v1::Reasoning::Drop && model.reasoning() == v1::Reasoning::Unspecified {
-            return unsupported("reasoning", "the gateway is too old to support this option");
-        }
-        if options.unread() == v1::UnreadAction::Refuse && model.unread() == v1::UnreadAction::Unspecified {
-            return unsupported("unread", "the gateway is too old to support this option");
-        }
-        for (option, is_set) in [
-            ("policy_format", !["", "auto"].contains(&options.policy_format.as_str())),
-            ("guesses", options.guesses() == v1::GuessAction::Refuse),
-            ("rubric_lines", options.rubric_lines() != v1::RubricLines::Unspecified),
-        ] {
-            if is_set && model.policy_format.is_empty() {
-                return unsupported(option, "the gateway is too old to support this option");
-            }
-        }
-
         Ok(model)
     }
 
@@ -465,15 +441,7 @@ fn find_model<'a>(served: &'a [v1::Model], name: &str) -> Option<&'a v1::Model> 
     if !name.is_empty() {
         return served.iter().find(|model| model.name == name || is_adapter(name, model));
     }
-
-    if served.iter().any(|model| model.defaults.is_some()) {
-        return served.iter().find(|model| model.is_default);
-    }
-
-    // an older gateway marks none
-    let mut bases = served.iter().filter(|model| model.base.is_empty());
-    let first = bases.next()?;
-    bases.next().is_none().then_some(first)
+    served.iter().find(|model| model.is_default)
 }
 
 /// Returns true if the name has the form `base:adapter` and means this model.

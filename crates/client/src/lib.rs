@@ -191,7 +191,7 @@ impl Client {
         &self.reward_options
     }
 
-    /// Returns the identity of its scores; None if the gateway is too old, or has not seen a replica yet.
+    /// Returns the identity of its scores; None if the gateway has not seen a replica yet.
     pub fn reward_identity(&self) -> Option<RewardIdentity> {
         let identity = RewardIdentity::from_model(self.model())?.for_client(&self.reward_options);
         Some(if self.options.mixed_versions { identity.with_weights("") } else { identity })
@@ -208,15 +208,6 @@ impl Client {
     /// If the gateway rejects the request.
     pub async fn tokenize(&self, items: Vec<proto::v1::Item>) -> Result<Vec<proto::v1::TokenizedItem>, Error> {
         let connection = &self.gateway.connection;
-        if !self.model().has_template_variables && items.iter().any(proto::v1::Item::has_template_variables) {
-            let option = "tools, documents or chat_template_kwargs";
-            return Err(Error::Unsupported {
-                endpoint: connection.name.clone(),
-                option,
-                reason: "the gateway is too old",
-            });
-        }
-
         match connection.tokenize(items, self.connector.terms()).await {
             Ok(response) => Ok(response.items),
             Err(status) => Err(Error::Refused { endpoint: connection.name.clone(), status: Box::new(status) }),

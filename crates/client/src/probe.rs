@@ -33,7 +33,7 @@ impl GatewayProbe {
 
         let can_score = model.replicas_ready > 0;
         match waits.into_iter().find(|wait| wait.model == model.name) {
-            // older gateways name no reason
+            // a reason is recorded a moment after the last replica has gone
             None if !can_score => Self::unable("no replica of the model is ready"),
             wait => Self { can_score, wait },
         }

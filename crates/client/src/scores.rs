@@ -255,15 +255,7 @@ impl<T> Scores<T> {
 
         if let Some(Unanswered { item, token, .. }) = self.window.remove(answer.id) {
             let model = self.active.as_ref().map(|active| &active.gateway.model);
-            let reads_rubrics = model.is_some_and(|model| model.reads_rubrics.unwrap_or(!model.pair_rule.is_empty()));
-            // older gateways score the conversation without them
-            let has_variables = model.is_some_and(|model| model.has_template_variables);
-            if item.has_template_variables() && !has_variables {
-                let message = "the gateway is too old to support tools, documents and chat_template_kwargs: upgrade it";
-                self.fail(answer.id, token, &item, message.to_owned());
-                return Ok(());
-            }
-
+            let reads_rubrics = model.is_some_and(v1::Model::reads_rubrics);
             let results = convert_results(wire_results, &item, reads_rubrics);
             results.iter().try_for_each(|result| self.check_result(result))?;
             self.buffered_bytes += result_bytes(&results);
@@ -276,7 +268,6 @@ impl<T> Scores<T> {
     fn check_result(&mut self, result: &Result<Score, ScoreFailure>) -> Result<(), Error> {
         let endpoint = || self.active.as_ref().map(|active| active.gateway.connection.name.clone()).unwrap_or_default();
         let is_other_output = match result {
-            // older gateways ignore the requested output
             Ok(score) => score.outputs.is_empty() == self.options.features,
             Err(failure) => failure.code == ProblemCode::OtherOutput,
         };

@@ -11,11 +11,6 @@ impl Item {
             _ => 1,
         }
     }
-
-    /// True if the item has tools, documents or other variables of the chat template.
-    pub fn has_template_variables(&self) -> bool {
-        !(self.tools.is_empty() && self.documents.is_empty() && self.chat_template_kwargs.is_empty())
-    }
 }
 
 impl From<Input> for Item {

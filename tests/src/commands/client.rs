@@ -53,24 +53,6 @@ fn read_json(path: &Path) -> Value {
 
 // === score ===
 
-/// The fake, like an older gateway, would ignore all of these and return a score.
-#[test]
-fn an_older_gateway_gives_no_scores_for_tools_or_options_for_messages() {
-    let fake = FakeGateway::start(Behaviour::default());
-    let rows =
-        jsonl([json!([]), json!([{"name": "f"}])].map(|tools| json!({"prompt": "1", "response": "2", "tools": tools})));
-
-    let call = score(&[&fake], &["--system-message", "refuse", "--reasoning", "keep"], &rows);
-    let statuses: Vec<_> = lines(&call).iter().map(|line| line["status"][0].clone()).collect();
-    assert_eq!(statuses, ["ok", "invalid"]);
-    assert!(call.stderr.contains("too old to support tools"), "{}", call.stderr);
-
-    for flags in [["--system-message", "join"], ["--reasoning", "drop"]] {
-        let call = score(&[&fake], &flags, &rows);
-        assert!(call.stdout.is_empty() && call.stderr.contains("the gateway is too old"), "{}", call.stderr);
-    }
-}
-
 #[test]
 fn output_keeps_the_input_order_when_answers_arrive_out_of_order() {
     let fake = FakeGateway::start(Behaviour { reversed_batch: 7, ..Behaviour::default() });

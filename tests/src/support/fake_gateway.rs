@@ -324,6 +324,8 @@ impl RewardService for Service {
             name: (*name).to_owned(),
             max_length: 100,
             replicas_ready: behaviour.ready_replicas,
+            is_default: behaviour.models.len() == 1,
+            reads_rubrics: Some(false),
             ..v1::Model::default()
         };
         let models = behaviour.models.iter().map(model).collect();

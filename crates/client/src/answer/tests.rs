@@ -56,18 +56,6 @@ fn each_conversation_gets_exactly_one_result() {
 }
 
 #[test]
-fn a_score_without_the_wanted_steps_is_a_failure() {
-    let item_with_steps = v1::Item { step_positions: vec![3, 5], ..item(1) };
-    let convert = |steps: &[f32]| {
-        let result = v1::Result { steps: steps.to_vec(), ..wire_result(v1::Status::Ok.into(), Some(1.0)) };
-        convert_results(vec![result], &item_with_steps, false).remove(0)
-    };
-
-    assert_eq!(convert(&[0.5, 1.0]).unwrap().steps, [0.5, 1.0]);
-    assert!(convert(&[]).unwrap_err().message.contains("too old to support step_positions"));
-}
-
-#[test]
 fn a_score_for_a_rubric_needs_criteria() {
     let item = v1::Item { rubric: "[\"polite\"]".to_owned(), ..v1::item::Input::Text("a".to_owned()).into() };
     let scored = v1::Result { status: v1::Status::Ok.into(), score: Some(0.5), ..v1::Result::default() };

@@ -8,10 +8,21 @@ fn gateway() -> GatewayConnection {
     GatewayConnection { name: "gw".to_owned(), endpoint: Endpoint::new("gw", Network::memory(), "gw"), channel }
 }
 
+fn model(name: &str) -> v1::Model {
+    v1::Model { name: name.to_owned(), reads_rubrics: Some(false), ..v1::Model::default() }
+}
+
+#[tokio::test]
+async fn an_old_gateway_is_refused() {
+    let served = vec![v1::Model { reads_rubrics: None, ..model("a") }];
+    let error = gateway().select_model(served, &v1::Options::default()).unwrap_err();
+    assert_eq!(error.to_string(), "gw: the gateway is too old for this client: upgrade the gateway");
+}
+
 #[tokio::test]
 async fn choosing_a_model_checks_its_name_and_max_length() {
-    let model = |name: &&str| v1::Model { name: (*name).to_owned(), max_length: 100, ..v1::Model::default() };
     let choose = |names: &[&str], model_name: &str, max_length| {
+        let model = |name: &&str| v1::Model { max_length: 100, is_default: names.len() == 1, ..model(name) };
         let options = v1::Options { model: model_name.to_owned(), max_length, ..v1::Options::default() };
         let chosen = gateway().select_model(names.iter().map(model).collect(), &options);
         chosen.map(|model| model.name).map_err(|error| error.to_string())
@@ -29,7 +40,7 @@ async fn choosing_a_model_checks_its_name_and_max_length() {
 #[tokio::test]
 async fn an_adapter_has_to_be_named() {
     let model =
-        |name: &str, base: &str| v1::Model { name: name.to_owned(), base: base.to_owned(), ..v1::Model::default() };
+        |name: &str, base: &str| v1::Model { base: base.to_owned(), is_default: base.is_empty(), ..model(name) };
     let choose = |name: &str| {
         let served = vec![model("a", "b"), model("b", ""), model("c", "b")];
         let chosen = gateway().select_model(served, &v1::Options { model: name.to_owned(), ..v1::Options::default() });

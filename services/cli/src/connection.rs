@@ -40,18 +40,3 @@ pub(crate) async fn ask_any<T>(
     }
     bail!("{}", problems.join("; "))
 }
-
-/// Returns a hint for an endpoint that does not respond. Versions before 0.3 had other default ports.
-pub(crate) fn unreachable_hint(endpoint: &str) -> &'static str {
-    match endpoint.rsplit_once(':') {
-        Some((_, "50051")) => "gateways listen on port 7600 by default since 0.3.0;",
-        Some((_, "8080")) => "the status page is on port 7600 by default since 0.3.0, and the admin port is 7601;",
-        Some((_, "50061")) => {
-            "this was the shard port, and shards do not serve clients: use a gateway, on port 7600 by default;"
-        }
-        _ => "is it up, and is this the port for gRPC?",
-    }
-}
-
-#[cfg(test)]
-mod tests;

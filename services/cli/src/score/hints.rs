@@ -5,8 +5,6 @@ use std::path::Path;
 
 use client::Error;
 
-use crate::connection;
-
 /// An error of the client with its advice.
 #[derive(Debug)]
 pub(crate) struct ExplainedError {
@@ -39,9 +37,7 @@ pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
         }
         Error::Model { .. } => "; --model names it".to_owned(),
         Error::Length { .. } => "; lower --max-length".to_owned(),
-        Error::Unreachable { endpoint, .. } => {
-            format!(": {} --retry-for tries longer", connection::unreachable_hint(endpoint))
-        }
+        Error::Unreachable { .. } => ": is it up, and is this the port for gRPC? --retry-for tries longer".to_owned(),
         Error::NoReplica { endpoints, .. } => {
             let endpoints = endpoints.join(",");
             format!(": run `assay status --endpoint {endpoints}` for the cause, or raise --retry-for to wait longer")

@@ -42,7 +42,8 @@ fn compare(list: &str, entries: impl IntoIterator<Item = String>) {
     }
 
     let missing = lines(listed.difference(&entries).collect());
-    let advice = "Users depend on them. If something has a new name, keep the old one as an alias.";
+    let advice = "Users depend on them, so keep an old name as an alias. Delete an entry from the list only if the \
+                  manual of the last release does not show it.";
     assert!(missing.is_empty(), "missing or changed in {list}:\n{missing}{advice}");
 
     let new = lines(entries.difference(&listed).collect());

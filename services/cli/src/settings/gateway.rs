@@ -43,10 +43,6 @@ pub(crate) struct GatewaySettings {
     /// is accepted, or none if listen is a loopback address.
     #[arg(skip)]
     pub(crate) hosts: Vec<String>,
-    /// Has no effect: version 1 of the inner protocol is always refused.
-    #[arg(skip)]
-    #[schemars(extend("deprecated" = true))]
-    pub(crate) refuse_protocol_1: bool,
     /// Reward files to serve, each under its name without .toml; in a settings file relative to it. The shards need the
     /// same files.
     #[arg(long = "reward", value_name = "FILE")]
@@ -114,7 +110,6 @@ impl Default for GatewaySettings {
             listen: ports::GATEWAY.to_owned(),
             http: ports::GATEWAY_ADMIN.to_owned(),
             hosts: Vec::new(),
-            refuse_protocol_1: false,
             rewards: Vec::new(),
             catalog: None,
             tls: None,

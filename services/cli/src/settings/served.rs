@@ -60,20 +60,4 @@ impl ServedSettings {
     pub(crate) fn name(&self) -> String {
         self.model.name()
     }
-
-    /// Returns the aliases in the settings. If the model is a symbolic link without a name in the settings, its target
-    /// is an alias too, because versions before 0.3 used that name.
-    pub(super) fn aliases(&self, name: &str) -> Vec<String> {
-        let mut aliases = self.aliases.clone();
-        if self.model.name.is_none()
-            && let Ok(target) = Path::new(&self.model.source).canonicalize()
-            && let Some(target_name) = target.file_name()
-        {
-            let target_name = target_name.to_string_lossy().into_owned();
-            if target_name != name && !aliases.contains(&target_name) {
-                aliases.push(target_name);
-            }
-        }
-        aliases
-    }
 }

@@ -36,8 +36,7 @@ impl TomlWriter {
     fn write_table(&mut self, path: &str, schema: &Value, values: Option<&Map<String, Value>>) -> Result<()> {
         let properties = schema["properties"].as_object().context("the schema of a table has no properties")?;
         let value_of = |key: &str| values.and_then(|values| values.get(key)).filter(|value| !value.is_null());
-        let current = properties.iter().filter(|(_, property)| property["deprecated"] != true);
-        let (tables, settings): (Vec<_>, Vec<_>) = current.partition(|(_, property)| is_table(property));
+        let (tables, settings): (Vec<_>, Vec<_>) = properties.iter().partition(|(_, property)| is_table(property));
 
         for (key, property) in settings {
             let value = value_of(key);

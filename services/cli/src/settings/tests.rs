@@ -76,19 +76,6 @@ fn the_default_model_name_is_that_of_the_symlink_and_not_its_target() {
         assert_eq!(named(path), name, "{path}");
     }
     assert_eq!(super::model::default_name("hf://Skywork/Reward"), "Reward");
-
-    // The target of the link is an alias, unless the settings name the model.
-    let served = |path: &str, name: Option<&str>| ServedSettings {
-        model: ModelSettings {
-            name: name.map(str::to_owned),
-            ..ModelSettings::new(folder.path().join(path).to_string_lossy())
-        },
-        aliases: vec!["old".to_owned()],
-        ..ServedSettings::default()
-    };
-    assert_eq!(served("reward", None).aliases("reward"), ["old", "release-7"]);
-    assert_eq!(served("reward", Some("27b")).aliases("27b"), ["old"]);
-    assert_eq!(served("release-7", None).aliases("release-7"), ["old"]);
 }
 
 #[test]

@@ -162,7 +162,7 @@ impl WeightsSpec {
     /// Returns the names and the limit of the model, for replicas with steps of `step_tokens`.
     pub(crate) fn served_spec(&self, step_tokens: usize) -> ServedSpec {
         let name = self.settings.name();
-        let mut aliases = self.settings.aliases(&name);
+        let mut aliases = self.settings.aliases.clone();
 
         // Clients of vLLM send the name that the server was started with, unless the model was given another one.
         let source = &self.settings.model.source;

@@ -30,7 +30,8 @@ impl Machine {
 
         // connections between loopback addresses come from 127.0.0.1, and nodes check where their peers come from
         let identity = authority.sign_all(&[&address, "127.0.0.1"], 4000);
-        let files = [("server.pem", identity.certificate), ("server.key", identity.key), ("ca.pem", authority.ca())];
+        let files =
+            [("cluster.pem", identity.certificate), ("cluster.key", identity.key), ("cluster-ca.pem", authority.ca())];
         for (name, file) in files {
             std::fs::copy(file, folder.path().join(name)).unwrap();
         }
@@ -40,7 +41,7 @@ impl Machine {
     /// Returns a shell that runs a documented command on this machine.
     fn shell(&self, command: &str) -> Command {
         let folder = self.folder.path().display().to_string();
-        let command = command.replace("/etc/etcd", &folder).replace("/var/lib/etcd", &format!("{folder}/data"));
+        let command = command.replace("/etc/assay", &folder).replace("/var/lib/etcd", &format!("{folder}/data"));
         let mut shell = Command::new("bash");
         shell.args(["-euc", &command]);
         shell

@@ -445,14 +445,12 @@ fn the_settings_in_the_documentation_are_good() {
     let documentation = std::fs::read_to_string(repo_root().join("docs/guide/cluster.md")).unwrap();
     let authority = CertificateAuthority::new();
     let folder = tempfile::tempdir().unwrap();
-    for name in ["server", "gateway", "shard"] {
+    for name in ["server", "cluster"] {
         let Identity { certificate, key } = authority.sign(name);
         std::fs::copy(certificate, folder.path().join(format!("{name}.pem"))).unwrap();
         std::fs::copy(key, folder.path().join(format!("{name}.key"))).unwrap();
     }
-    for name in ["etcd-ca.pem", "clients-ca.pem", "shards-ca.pem"] {
-        std::fs::copy(authority.ca(), folder.path().join(name)).unwrap();
-    }
+    std::fs::copy(authority.ca(), folder.path().join("cluster-ca.pem")).unwrap();
     std::fs::write(folder.path().join("etcd-password"), "secret\n").unwrap();
     std::fs::write(folder.path().join("tone.toml"), "extends = 'default'").unwrap();
 

@@ -17,6 +17,8 @@ const POLL_GRACE: Duration = Duration::from_secs(1);
 
 /// Time in which the registry confirms a write. After that, it counts as unavailable.
 const MAX_WRITE_LATENCY: Duration = Duration::from_millis(1_500);
+/// Time for which a request waits for a lease that the budget covers. Many gateways may write to the entry at once.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(10);
 /// A request is small if its cost refills within this time at one gateway.
 const MAX_SMALL_REFILL_TIME: Duration = Duration::from_secs(1);
 
@@ -257,7 +259,8 @@ impl Limiter {
         let fits = tokens <= available;
         // Other gateways can return their unspent leases. Together these are smaller than what is available.
         let may_fit_later = !self.is_only_gateway() && available > 0 && tokens / 2 <= available;
-        if (fits || may_fit_later || !self.has_read_shares) && waiting.waited(now) < MAX_FIRST_WAIT {
+        let max_wait = if fits && self.has_read_shares && !self.is_offline { MAX_LEASE_WAIT } else { MAX_FIRST_WAIT };
+        if (fits || may_fit_later || !self.has_read_shares) && waiting.waited(now) < max_wait {
             self.waiting[index].state = WaitState::Lease;
             return Retry::Poll(POLL_INTERVAL);
         }

@@ -125,7 +125,12 @@ impl Rejection {
 
         let problem = match exceeded.retry {
             Retry::Poll(delay) | Retry::After(delay) => {
-                let message = format!("{quota} is limited to {limit}: {}", advice(exceeded.limit, delay));
+                let advice = advice(exceeded.limit, delay);
+                let message = if awaits_lease(exceeded) {
+                    format!("this gateway waits for etcd to reserve tokens from the budget of {quota}: {advice}")
+                } else {
+                    format!("{quota} is limited to {limit}: {advice}")
+                };
                 Problem { retry_after: Some(delay), ..Problem::new(Code::Limited, message) }
             }
             Retry::Never => {
@@ -140,8 +145,9 @@ impl Rejection {
     /// from the registry.
     pub(super) fn wait_reason(&self) -> Option<WaitReason> {
         match (self.exceeded.limit, self.exceeded.retry) {
-            (_, Retry::Never) | (Limit::Budget, Retry::Poll(_)) => None,
-            (Limit::Budget, Retry::After(_)) => Some(WaitReason::KeyBudget),
+            (_, Retry::Never) => None,
+            _ if awaits_lease(self.exceeded) => None,
+            (Limit::Budget, _) => Some(WaitReason::KeyBudget),
             _ => Some(WaitReason::KeyRate),
         }
     }
@@ -169,6 +175,12 @@ impl Rejection {
             Retry::Never => None,
         }
     }
+}
+
+/// Returns true if the budget has the tokens, and only this gateway lacks them. A spent budget has a longer delay.
+fn awaits_lease(exceeded: LimitExceeded) -> bool {
+    let is_short = matches!(exceeded.retry, Retry::Poll(delay) | Retry::After(delay) if delay.as_secs() <= 1);
+    exceeded.limit == Limit::Budget && is_short
 }
 
 /// Tells a client what to do about a limit that has room after this delay.

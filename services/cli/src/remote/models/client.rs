@@ -1,7 +1,7 @@
 //! The client of `assay models`: makes changes at a gateway, and waits for the replicas. Each wait has a time limit, ends
 //! when its reason is gone, and goes on at another gateway if the first one is lost.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -52,6 +52,8 @@ const AFTER_PROBLEM: &str = "replicas retry a failed load every 30 seconds, but 
 
 const LOADING: &str = "replicas are loading the weights";
 
+/// Time after which a missing rank no longer counts as late.
+const MIN_BROKEN_TIME: Duration = Duration::from_secs(10);
 /// Interval at which the progress is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for the response to a change.
@@ -275,15 +277,14 @@ impl ModelClient {
 
     /// Waits in the same way, but not for broken replicas once another one is ready. Warns of each broken one.
     pub(super) async fn wait_until_settled(&self, generation: u64) -> Result<()> {
+        let broken_since = Cell::new(Instant::now());
         let progress = async |versions: &ModelVersions| {
             let progress = checked_progress(versions, generation)?;
-            if let Progress::Replicas { done: 1.., .. } = progress
-                && let Some(replicas) = self.unready_replicas(&versions.model).await
-                && replicas.iter().all(|replica| is_broken(replica) && !is_loading(replica))
-            {
-                return Ok(Progress::Done);
+            let has_ready_replica = matches!(progress, Progress::Replicas { done: 1.., .. });
+            if !has_ready_replica || !self.are_unready_replicas_broken(&versions.model).await {
+                broken_since.set(Instant::now());
             }
-            Ok(progress)
+            Ok(if broken_since.get().elapsed() < MIN_BROKEN_TIME { progress } else { Progress::Done })
         };
         let versions = self.wait(LOADING, progress).await?;
 
@@ -292,6 +293,11 @@ impl ModelClient {
             tracing::warn!("the replica {} does not serve: {}", visible(&name), visible(&reason));
         }
         Ok(())
+    }
+
+    async fn are_unready_replicas_broken(&self, model: &str) -> bool {
+        let Some(replicas) = self.unready_replicas(model).await else { return false };
+        replicas.iter().all(|replica| is_broken(replica) && !is_loading(replica))
     }
 
     /// Returns the replicas of a model that accept no work; None if the gateway does not answer.

@@ -3,6 +3,7 @@
 
 use std::iter;
 
+use proto::v1::Status;
 use protocol::ReadoutKind;
 use reward::{MissingReward, ResponseNumber, Reward, RewardKind, RewardPart, ScoreSource};
 use tracing::Span;
@@ -82,7 +83,9 @@ impl AnsweredCall<'_> {
 
         let inputs = iter::zip(&self.raw.answers, &self.raw.outlines);
         let conversations = inputs.flat_map(|(answers, outlines)| iter::zip(answers, outlines));
-        let unscored = conversations.clone().filter(|(answer, _)| answer.result.is_err());
+        // clients send the responses of an outage again
+        let is_final = |answer: &Answer| !matches!(answer.status(), Status::Unavailable | Status::DeadlineExceeded);
+        let unscored = conversations.clone().filter(|(answer, _)| answer.result.is_err() && is_final(answer));
         let has_row_rubric = self.inputs.iter().flat_map(|input| &input.rubric).any(|rubric| rubric.is_of_row());
         CallScores {
             responses: conversations.filter_map(|(answer, outline)| answer.scored_response(*outline)).collect(),

@@ -557,3 +557,10 @@ def test_a_batch_of_long_rollouts_is_under_way_at_once(gateway: Gateway, functio
     rewards = function()([str(index) for index in range(calls)], ["x" * BYTES] * calls)
     assert len(asyncio.run(rewards) if asyncio.iscoroutine(rewards) else rewards) == calls
     assert not all_have_arrived.broken
+
+
+@pytest.mark.parametrize(("per_minute", "calls"), [(480, 16), (40 * CONVERSATIONS, 40), (10**6, 100)])
+def test_the_calls_under_way_fit_into_a_minute_of_the_rate(gateway: Gateway, per_minute: int, calls: int) -> None:
+    listing = {"models": gateway.models, "largest_message": gateway.largest}
+    gateway.listing_fault = lambda handler: handler.answer(200, listing, x_ratelimit_limit_requests=str(per_minute))
+    assert RewardFunction()._rewards._arguments()["calls"] == calls

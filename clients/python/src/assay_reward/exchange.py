@@ -217,6 +217,8 @@ class Gateways:
     """True if `Client.score_many` uses no backlog, because the trainer allows no longer wait than the timeout."""
     has_answered: bool = False
     """True once a gateway has answered. An error of TLS is then an outage, such as an expired certificate."""
+    rate_limits: dict[str, int] = field(default_factory=dict)
+    """The `requests` and `tokens` that the API key may send in a minute, as far as they are limited."""
     listing: Listing = field(default_factory=Listing)
     warnings: RewardWarnings = field(default_factory=RewardWarnings)
 
@@ -478,6 +480,7 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         reply = yield Send(url, query.path, dict(headers), query.body, left, patience.progress)
         if isinstance(reply, Reply):
             gateways.warnings.update_budget(reply.headers)
+            gateways.rate_limits |= _rate_limits(reply.headers)
         answer = _judge(without_key(url), reply, read)
         is_cut = _count_cut(answer, patience, sent_at, left)
         if not isinstance(answer, Again):
@@ -520,6 +523,11 @@ def request(gateways: Gateways, patience: Patience, query: Query, read: Callable
         level = logging.DEBUG if patience.progress and answer.code == "queue_full" else logging.WARNING
         log.log(level, "%s; trying %s in %.1f s", failure, without_key(gateways.url), pause.seconds)
         yield pause
+
+
+def _rate_limits(headers: Mapping[str, str]) -> dict[str, int]:
+    limits = {unit: headers.get(f"x-ratelimit-limit-{unit}", "") for unit in ("requests", "tokens")}
+    return {unit: int(limit) for unit, limit in limits.items() if limit.isdecimal()}
 
 
 def _needs_more_time(answer: Again, patience: Patience, sent_at: float) -> bool:

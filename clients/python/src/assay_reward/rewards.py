@@ -59,11 +59,14 @@ from .groups import Batching, Group, ServedModel, check_whole, join
 from .options import call_options
 from .results import PASSING, Fingerprints, Result
 from .rows import Row, encode, placeholders
-from .stream import Scored
+from .stream import BYTES, CONVERSATIONS, Scored
 from .substitutes import OWN_SCORES, Substitutes, without_fallback_score
 
 log = logging.getLogger("assay_reward")
 
+MIN_CALLS = 16
+# the conversations and the tokens of a full call, by their names in the headers of rate limits
+CALL_COSTS = {"requests": CONVERSATIONS, "tokens": BYTES // 4}
 Target: TypeAlias = str | os.PathLike[str] | Sequence[str] | None
 """The address of a gateway, several addresses, or a model to serve."""
 
@@ -294,9 +297,16 @@ class Rewards:
         return {f"part_{name}": reward if score is None else score for name, score in scores.items()}
 
     def _arguments(self) -> dict[str, Any]:
-        # a trainer waits for the whole batch, so only the backlog limits its calls
-        calls = self.client._max_requests
-        return {"calls": calls, "rubric": self._fields.get("rubric"), **self._substitutes.call_options(self.served)}
+        options = self._substitutes.call_options(self.served)
+        return {"calls": self._calls(), "rubric": self._fields.get("rubric"), **options}
+
+    def _calls(self) -> int:
+        """Returns the number of concurrent calls. Only the backlog limits it, unless the API key has a rate.
+
+        A gateway keeps the turn of each refused call, so a restarted trainer would wait for all those of the last one.
+        """
+        of_rates = [limit // CALL_COSTS[unit] for unit, limit in self.client._gateways.rate_limits.items()]
+        return max(MIN_CALLS, min([self.client._max_requests, *of_rates]))
 
     def _groups(self, rows: Sequence[Row], batching: Batching) -> list[Group]:
         """Joins the responses to each prompt, so that the gateway sees the groups of the trainer."""

@@ -80,6 +80,11 @@ def test_a_missing_or_foreign_certificate_is_not_retried(
             connect(url, transport=transport, timeout=120).score(text=text)
 
 
+def test_http_on_a_port_with_tls_is_not_retried(url: str, connect: Connect) -> None:
+    with pytest.raises(UnavailableError, match="check the URL's scheme"):
+        connect(url.replace("https", "http"), timeout=120).score(text="a")
+
+
 def test_a_missing_file_is_named(url: str, folder: Path, connect: Connect) -> None:
     with pytest.raises(ValueError, match=r"absent\.pem"):
         connect(url, transport=transport_of(folder, "absent")).score(text="a")

@@ -27,6 +27,8 @@ SETUP_ERRORS = (
     # https on a plain port, in the words of two versions of OpenSSL
     "wrong version number",
     "record layer failure",
+    # http on a port with TLS
+    "illegal request line",
     # the gateway requires a certificate, or refuses ours
     "alert certificate",
     "alert bad certificate",

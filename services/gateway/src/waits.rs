@@ -45,7 +45,8 @@ const MESSAGES: [(WaitReason, &str); 9] = [
     (WaitReason::QueueFull, "the queue is full: send less at a time, or add replicas"),
     (
         WaitReason::MemoryFull,
-        "the gateway's memory for messages is full: if replicas are idle, raise limits.queue_bytes or add gateways",
+        "the gateway's memory for messages is full: add replicas if they are busy, or raise limits.queue_bytes if they \
+         are awake and idle",
     ),
 ];
 

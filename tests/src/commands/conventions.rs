@@ -49,6 +49,9 @@ fn the_url_is_read_unless_a_flag_selects_other_work() {
         assert_eq!(folder.run(&format!("score {source} --input rows.jsonl")), local);
     }
     folder.run("eval --compare results");
+
+    folder.write("gateway.toml", "[[models]]\nmodel = 'model'");
+    folder.run("config check gateway gateway.toml");
 }
 
 #[test]

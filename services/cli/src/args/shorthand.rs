@@ -60,7 +60,9 @@ pub(crate) fn parse_words(assay: Command, mut words: Vec<OsString>) -> Result<Ar
 
 fn implied_flags(command: &str, matches: &ArgMatches) -> Vec<String> {
     if let Some((name, matches)) = matches.subcommand() {
-        return implied_flags(name, matches);
+        // it only shares its name with `assay check`
+        let is_config_check = (command, name) == ("config", "check");
+        return if is_config_check { Vec::new() } else { implied_flags(name, matches) };
     }
 
     let [argument, flag] = [MODEL_ARGUMENT, "model"].map(|id| matches.try_get_one::<String>(id).ok().flatten());

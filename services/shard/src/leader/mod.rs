@@ -21,8 +21,8 @@ pub use self::canary::Canary;
 use self::canary::{CANARY_GATEWAY, CanarySchedule};
 use self::in_flight::{CollectedResults, InFlightStep};
 use crate::plan::{
-    self, AcceptedPiece, CacheSettings, CreditGrant, CreditMode, Credits, DeviceDemand, GatewayId, LongId, Planner,
-    PoolUsage, StepTimeLimit, StepWork, TokenSequence, Watchdog,
+    self, AcceptedPiece, CacheSettings, CreditGrant, Credits, DeviceDemand, GatewayId, LongId, Planner, PoolUsage,
+    StepTimeLimit, StepWork, TokenSequence, Watchdog,
 };
 
 /// Settings of a leader for one epoch.
@@ -44,7 +44,7 @@ pub struct Settings {
 #[derive(Debug, Clone, PartialEq)]
 pub enum LeaderEvent {
     /// A gateway has connected.
-    Attached(GatewayId, CreditMode),
+    Attached(GatewayId),
     /// A gateway has disconnected.
     Detached(GatewayId),
     /// A gateway has reported its demand for one tenant.
@@ -281,9 +281,9 @@ impl Leader {
     /// happened by then, to plan with all of them.
     pub fn handle(&mut self, now: Duration, event: LeaderEvent, actions: &mut Vec<LeaderAction>) {
         match event {
-            LeaderEvent::Attached(gateway, mode) => {
+            LeaderEvent::Attached(gateway) => {
                 self.gateways.insert(gateway);
-                self.credits.connect(gateway, mode);
+                self.credits.connect(gateway);
                 if self.is_draining {
                     actions.push(LeaderAction::Draining(gateway));
                 }

@@ -117,7 +117,7 @@ fn a_step_is_planned_ahead_shortly_before_the_ranks_need_it() {
 fn lingering_bench(linger: Duration) -> LeaderBench {
     let settings = Settings { plan: plan::Settings { linger, ..plan::Settings::new(BUDGET) }, ..bench::settings() };
     let mut bench = LeaderBench::new(Leader::new(settings, None));
-    bench.handle(LeaderEvent::Attached(A, CreditMode::Automatic));
+    bench.handle(LeaderEvent::Attached(A));
     assert_eq!(bench.advance(), []);
     bench
 }
@@ -371,7 +371,7 @@ fn a_draining_leader_finishes_what_it_accepted_and_takes_nothing_more() {
     assert_eq!(bench.handle_and_advance(LeaderEvent::Drain), [LeaderAction::Draining(A), LeaderAction::Draining(B)]);
     assert_eq!(bench.handle_and_advance(LeaderEvent::Drain), []);
     // the gateway has no credits yet, so it learns of the drain first
-    let late = bench.handle_and_advance(LeaderEvent::Attached(GatewayId(9), CreditMode::Automatic));
+    let late = bench.handle_and_advance(LeaderEvent::Attached(GatewayId(9)));
     assert_eq!(late, [LeaderAction::Draining(GatewayId(9))]);
 
     let rejected = bench.send_piece(A, piece(2, vec![], vec![(4, vec![VOCAB]), (5, tokens(3, 10))]));
@@ -423,7 +423,7 @@ fn the_watchdog_uses_the_probe_rate_for_the_first_step() {
     assert_eq!(Leader::new(settings, None).stats().rate, None);
 
     let mut bench = LeaderBench::new(slow);
-    bench.handle_and_advance(LeaderEvent::Attached(A, CreditMode::Automatic));
+    bench.handle_and_advance(LeaderEvent::Attached(A));
     bench.compute(LeaderEvent::Arrived(A, piece(1, vec![], vec![(0, tokens(1, 10))])));
     let allowance = settings.time_limit.min + Duration::from_secs(4);
     assert_eq!(bench.leader.watchdog.overdue_at(), Some(bench.now + allowance));
@@ -432,7 +432,7 @@ fn the_watchdog_uses_the_probe_rate_for_the_first_step() {
 #[test]
 fn demand_is_granted_exactly_and_not_at_all_during_a_drain() {
     let mut bench = LeaderBench::new(Leader::new(bench::settings(), None));
-    bench.handle(LeaderEvent::Attached(A, CreditMode::OnDemand));
+    bench.handle(LeaderEvent::Attached(A));
     let demand = |tokens| Demand { tenant: "a".into(), weight: 1, tokens, next_tokens: 10, ..Demand::default() };
     let handle_and_advance = |bench: &mut LeaderBench, event| {
         let mut actions = bench.handle(event);

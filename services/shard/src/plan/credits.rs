@@ -14,9 +14,8 @@
 //! the same piece to several replicas: the first one with room gets it, and the others get their credits back. A
 //! gateway that does not answer for two rounds loses its reservation, and is granted nothing until it reports again.
 //!
-//! Tokens that were sent without credits are charged to the gateway itself, which is then treated like a tenant. A
-//! gateway of an older version never reports demand. It is granted a few more credits each time it has used the last
-//! ones. Credits and pieces may cross on the way: both sides only add and subtract, so the order does not matter.
+//! Tokens that were sent without credits are charged to the gateway itself, which is then treated like a tenant.
+//! Credits and pieces may cross on the way: both sides only add and subtract, so the order does not matter.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,16 +23,6 @@ use std::sync::Arc;
 use protocol::{Demand, RequestOrder, RequestPosition, SizeClass, Weight};
 
 use super::GatewayId;
-
-/// The way in which a gateway obtains credits.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CreditMode {
-    /// The gateway reports its demand and is granted credits for it.
-    OnDemand,
-    /// The gateway is of an older version, which reports no demand. It is granted more credits whenever it has used the
-    /// last ones.
-    Automatic,
-}
 
 /// A grant of credits.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,7 +58,6 @@ pub struct Credits {
 /// The credits of one gateway.
 #[derive(Debug)]
 struct Account {
-    mode: CreditMode,
     /// Credits that were granted and not used; negative if more was sent.
     balance: i64,
     /// Number of rounds in which the gateway had credits and sent nothing.
@@ -185,13 +173,8 @@ impl Credits {
     }
 
     /// Adds a gateway without credits.
-    pub fn connect(&mut self, gateway: GatewayId, mode: CreditMode) {
-        self.accounts.insert(gateway, Account { mode, balance: 0, silent_rounds: 0 });
-        if mode == CreditMode::Automatic {
-            // any demand is enough: a grant covers at least one piece
-            let demand = Demand { weight: 1, tokens: 1, next_tokens: 1, ..Demand::default() };
-            self.set_demand(Payer::Gateway(gateway), gateway, &demand);
-        }
+    pub fn connect(&mut self, gateway: GatewayId) {
+        self.accounts.insert(gateway, Account { balance: 0, silent_rounds: 0 });
     }
 
     /// Removes a gateway and its credits.
@@ -247,18 +230,10 @@ impl Credits {
         self.add_overdraft_demand(gateway);
     }
 
-    /// Adds a demand for the tokens that a gateway has sent beyond its credits, and for some more if it reports no
-    /// demand.
+    /// Adds a demand for the tokens that a gateway has sent beyond its credits.
     fn add_overdraft_demand(&mut self, gateway: GatewayId) {
-        let Some(&Account { balance, mode, .. }) = self.accounts.get(&gateway) else { return };
-        let advance = match mode {
-            CreditMode::OnDemand => 0,
-            // such gateways may have stopped sending: together they reserve at most half a step
-            CreditMode::Automatic => (self.budget / 2 / self.accounts.len() as u64).max(1),
-        };
-
-        let missing = balance.min(0).unsigned_abs() + advance;
-        if balance <= 0 && missing > 0 {
+        let missing = self.balance(gateway).unwrap_or_default().min(0).unsigned_abs();
+        if missing > 0 {
             let demand = Demand {
                 weight: 1,
                 tokens: missing,

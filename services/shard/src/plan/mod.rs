@@ -39,7 +39,7 @@ use model::{PackedBatch, Packer, Sharing, Span};
 use protocol::{CostModel, PrefixChanges, Readout, Tag, Weight};
 
 pub use self::cache_settings::CacheSettings;
-pub use self::credits::{CreditGrant, CreditMode, Credits};
+pub use self::credits::{CreditGrant, Credits};
 pub use self::device_time::{DeviceDemand, DeviceTime};
 use self::long::LongQueue;
 pub use self::page_table::PoolUsage;

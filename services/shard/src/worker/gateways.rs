@@ -14,7 +14,7 @@ use wire::attach_response::Message as ToGateway;
 use super::lobby::{AcceptedStream, GatewayStream, Outbox};
 use crate::convert;
 use crate::leader::{LeaderAction, LeaderEvent};
-use crate::plan::{CreditMode, GatewayId};
+use crate::plan::GatewayId;
 
 /// The connected gateways. Dropping this closes their streams.
 pub(super) struct Gateways {
@@ -45,7 +45,6 @@ impl Gateways {
         self.last_id += 1;
         let id = GatewayId(self.last_id);
         tracing::info!(gateway = hello.gateway, version, "gateway attached");
-        let mode = if hello.demands { CreditMode::OnDemand } else { CreditMode::Automatic };
         self.attached.insert(id, AttachedGateway { name: hello.gateway, outbox });
 
         let started = self.started;
@@ -70,7 +69,7 @@ impl Gateways {
             let _ = events.send(LeaderEvent::Detached(id)).await;
         });
 
-        LeaderEvent::Attached(id, mode)
+        LeaderEvent::Attached(id)
     }
 
     /// Removes a gateway that has disconnected.

@@ -8,7 +8,7 @@ use dispatch::{RankPhase, ReplicaId, StepTime, Welcome};
 use model::Packer;
 use protocol::{Fingerprints, PAGE_TOKENS, Partials, Piece, RankStep, ReadoutKind, Stamp, Tag};
 use shard::leader::{EpochEnd, Leader, LeaderAction, LeaderEvent, Settings};
-use shard::plan::{self, CreditGrant, CreditMode, GatewayId, StepTimeLimit};
+use shard::plan::{self, CreditGrant, GatewayId, StepTimeLimit};
 
 use super::links::{GatewayMessage, LeaderMessage};
 use super::registry::{leader_record, replica_name};
@@ -286,7 +286,7 @@ impl Simulation {
                 epoch.links.insert(link);
                 self.links[link].is_open_at_replica = true;
                 self.send_welcome(replica, link);
-                LeaderEvent::Attached(gateway, CreditMode::OnDemand)
+                LeaderEvent::Attached(gateway)
             }
             _ if !self.links[link].is_open_at_replica => return,
             LeaderMessage::Piece { piece, timeout } => {

@@ -95,7 +95,7 @@ impl LeaderBench {
     pub(super) fn with_gateways(gateways: u64) -> Self {
         let mut bench = Self::new(Leader::new(settings(), None));
         for gateway in 1..=gateways {
-            bench.handle(LeaderEvent::Attached(GatewayId(gateway), CreditMode::Automatic));
+            bench.handle(LeaderEvent::Attached(GatewayId(gateway)));
         }
         assert_eq!(bench.advance(), []);
         bench
@@ -132,7 +132,7 @@ impl LeaderBench {
     pub(super) fn send_piece(&mut self, gateway: GatewayId, piece: Piece) -> Vec<LeaderAction> {
         if self.has_unlimited_credits {
             self.leader.credits.disconnect(gateway);
-            self.leader.credits.connect(gateway, CreditMode::Automatic);
+            self.leader.credits.connect(gateway);
         }
         self.handle_and_advance(LeaderEvent::Arrived(gateway, piece))
     }

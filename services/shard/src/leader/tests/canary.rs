@@ -18,7 +18,7 @@ fn bench_with_canary(step: u64) -> LeaderBench {
 
     let mut bench = LeaderBench::new(Leader::new(settings(), None));
     bench.leader = bench.leader.with_canary(canary, INTERVAL, bench.now);
-    bench.handle(LeaderEvent::Attached(A, CreditMode::Automatic));
+    bench.handle(LeaderEvent::Attached(A));
     bench.has_unlimited_credits = true;
     bench
 }

@@ -13,7 +13,7 @@ fn send(leader: Leader, readouts: &[Readout]) -> (Vec<Arc<[u32]>>, BTreeMap<usiz
     let mut piece = piece(1, tokens(1, 20), (0..readouts.len() as u32).map(|number| (number, vec![7])).collect());
     piece.tails.iter_mut().zip(readouts).for_each(|(tail, readout)| tail.readout = readout.clone());
     let mut bench = LeaderBench::new(leader);
-    bench.handle(LeaderEvent::Attached(A, CreditMode::Automatic));
+    bench.handle(LeaderEvent::Attached(A));
 
     let actions = bench.send_piece(A, piece);
     let [LeaderAction::Reject(_, rejected), LeaderAction::Compute(step)] = &actions[..] else { panic!("{actions:?}") };

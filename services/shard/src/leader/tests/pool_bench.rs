@@ -107,7 +107,7 @@ impl PoolBench {
             rejections: Vec::new(),
             end: None,
         };
-        bench.handle([LeaderEvent::Attached(A, CreditMode::OnDemand)]);
+        bench.handle([LeaderEvent::Attached(A)]);
         bench
     }
 

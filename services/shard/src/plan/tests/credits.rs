@@ -34,7 +34,7 @@ impl CreditBench {
 
     fn set_backlog(&mut self, gateway: u64, tenant: &'static str, tokens: u64) {
         if self.credits.balance(GatewayId(gateway)).is_none() {
-            self.credits.connect(GatewayId(gateway), CreditMode::OnDemand);
+            self.credits.connect(GatewayId(gateway));
         }
         self.backlogs.insert((GatewayId(gateway), tenant), tokens);
         self.report_demand(GatewayId(gateway), tenant, 0);
@@ -109,28 +109,6 @@ proptest! {
         let max = (0..gateways).map(sent).max().unwrap();
         prop_assert!(max - min <= max / 10 + 2 * piece.max(BUDGET / 8), "{} to {} tokens", min, max);
     }
-
-    #[test]
-    fn gateways_that_report_no_demand_get_credits_up_to_half_a_step_in_total(
-        gateways in 1u64..20, pieces in prop::collection::vec((0u64..20, 1u64..400), 1..200),
-    ) {
-        let mut credits = Credits::new(BUDGET);
-        (0..gateways).for_each(|gateway| credits.connect(GatewayId(gateway), CreditMode::Automatic));
-        let mut balances: BTreeMap<GatewayId, i64> = BTreeMap::new();
-
-        for (gateway, tokens) in pieces {
-            for CreditGrant { gateway, tenant, tokens } in credits.grant(0) {
-                prop_assert_eq!(tenant, None);
-                *balances.entry(gateway).or_default() += tokens as i64;
-            }
-            prop_assert!(balances.len() as u64 == gateways && balances.values().all(|balance| *balance > 0));
-            prop_assert!(balances.values().sum::<i64>() as u64 <= BUDGET / 2 + gateways);
-            let gateway = GatewayId(gateway % gateways);
-            *balances.get_mut(&gateway).unwrap() -= tokens as i64;
-            credits.spend(gateway, tokens);
-            prop_assert_eq!(credits.balance(gateway), Some(balances[&gateway]));
-        }
-    }
 }
 
 #[test]
@@ -147,7 +125,7 @@ fn a_large_call_that_one_gateway_has_begun_is_finished_before_another_begins_one
     };
     let mut order = Vec::new();
     for gateway in [1, 2, 3].map(GatewayId) {
-        credits.connect(gateway, CreditMode::OnDemand);
+        credits.connect(gateway);
         credits.update_demand(gateway, demand(if gateway.0 == 3 { 100 } else { 3000 }, false));
     }
 
@@ -186,7 +164,7 @@ fn a_tenant_that_was_idle_gets_an_equal_share_and_no_more() {
 fn overdrawn_credits_are_repaid_when_there_is_room() {
     let mut credits = Credits::new(BUDGET);
     let gateway = GatewayId(1);
-    credits.connect(gateway, CreditMode::OnDemand);
+    credits.connect(gateway);
     assert_eq!(credits.grant(0), [], "nothing is wanted");
 
     credits.spend(gateway, 100);

@@ -190,7 +190,6 @@ async fn score_twice(leader: &LeaderRecord, tokens: usize) -> wire::ReplicaWelco
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_uses_the_smallest_pool_of_its_workers() {
-    // a worker without a pool joins as an older one does
     for (leader_pages, follower_pages, max_tokens) in [(8, 5, 320), (4, 8, 256), (8, 0, 128), (0, 8, 128)] {
         let registry = Registry::memory();
         let _leader = worker::start(&registry, rank_with_pool(0, leader_pages)).await;

@@ -58,7 +58,6 @@ fn step_after_prefix() -> ComputeStep {
 #[test]
 fn the_use_of_the_pool_survives_the_wire_and_is_checked() {
     assert_eq!(decode_step(encode_step(&step_after_prefix())), Ok(step_after_prefix()));
-    // an older worker sees the steps that it knows
     assert_eq!(encode_step(&example_step()).cache, None);
 
     let error_after = |damage: fn(&mut wire::CacheAccess)| {

@@ -42,8 +42,7 @@ struct JoinedWorker {
     version: u32,
     /// The version of its NCCL library, if its ranks are on GPUs.
     nccl_version: Option<u32>,
-    can_check_at_load: bool,
-    /// The pool of each of its ranks. Older workers have none.
+    /// The pool of each of its ranks.
     pool: PoolSize,
     last_heard: Instant,
     /// True if its ranks have joined the collective.
@@ -93,11 +92,6 @@ impl Followers {
         self.workers.iter().all(|worker| worker.is_seated)
     }
 
-    /// Returns true if all workers know the check at load. An older one would compute the whole model instead.
-    pub(super) fn can_check_at_load(&self) -> bool {
-        self.workers.iter().all(|worker| worker.can_check_at_load)
-    }
-
     /// Returns the part of the leader's pool that all workers have too.
     pub(super) fn smallest_pool(&self, own: PoolSize) -> PoolSize {
         self.workers.iter().fold(own, |smallest, JoinedWorker { pool, .. }| PoolSize {
@@ -136,7 +130,6 @@ impl Followers {
             outbox,
             version,
             nccl_version,
-            can_check_at_load: hello.can_check_at_load,
             pool: convert::decode_pool(hello.pool),
             last_heard: Instant::now(),
             is_seated: false,

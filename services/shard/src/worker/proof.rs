@@ -111,11 +111,6 @@ impl Proof<'_, '_> {
 
     async fn check_at_load(&mut self, check: &LoadCheck) -> Result<(), EpochError> {
         let options = &self.context.options;
-        if !self.followers.can_check_at_load() {
-            tracing::warn!(replica = options.replica, "the check at load is left out until all workers are upgraded");
-            return Ok(());
-        }
-
         let mut in_parts = Vec::new();
         for (index, part) in check.parts().iter().enumerate() {
             in_parts.extend(self.compute_features(part).await?);

@@ -154,7 +154,7 @@ pub struct Welcome {
     pub version: Version,
     /// The number of ranks.
     pub ranks: u32,
-    /// The number of outputs of its head; 0 from older leaders, which have one.
+    /// The number of outputs of its head.
     pub outputs: u32,
     /// The names of the outputs, the score first. Empty if there is one, or if they are features.
     pub output_names: Arc<[String]>,
@@ -373,13 +373,13 @@ impl Welcome {
             return unsuited(format!("{holder} {max_tokens} tokens, but a conversation may have {longest}"));
         }
 
-        if ranks == 0 || ranks > MAX_RANKS || outputs > MAX_OUTPUTS || version.fingerprint.is_empty() {
-            return Err(LinkError::Protocol("the welcome has no ranks, too many ranks or outputs, or no fingerprint"));
+        if ranks == 0 || ranks > MAX_RANKS || outputs == 0 || outputs > MAX_OUTPUTS || version.fingerprint.is_empty() {
+            return Err(LinkError::Protocol("the welcome has no or too many ranks or outputs, or no fingerprint"));
         }
         if self.offered_kinds.is_empty() {
             return unsuited("it offers no kind of output that this gateway knows".to_owned());
         }
-        let outputs = outputs.max(1) as usize;
+        let outputs = outputs as usize;
         if !output_names.is_empty() && output_names.len() != outputs {
             return Err(LinkError::Protocol("the welcome has the wrong number of output names"));
         }

@@ -76,13 +76,7 @@ impl wire::ReadoutKind {
 impl wire::ReplicaWelcome {
     /// Returns the kinds that the replica offers, without those that this build does not know.
     pub fn offered_kinds(&self) -> Arc<[ReadoutKind]> {
-        if !self.readout_kinds.is_empty() {
-            return self.readout_kinds().filter_map(wire::ReadoutKind::specified).collect();
-        }
-
-        // older replicas announce no kind; their outputs are features if there are several without names
-        let has_features = self.outputs > 1 && self.output_names.is_empty();
-        [if has_features { ReadoutKind::Features } else { ReadoutKind::Score }].into()
+        self.readout_kinds().filter_map(wire::ReadoutKind::specified).collect()
     }
 }
 
@@ -114,11 +108,10 @@ impl wire::Piece {
         }
     }
 
-    /// Converts the message back. It was received at `now`, on the receiver's clock. Conversations that name no kind of
-    /// readout get `default_kind`.
-    pub fn into_piece(self, now: Duration, default_kind: ReadoutKind) -> Piece {
+    /// Converts the message back. It was received at `now`, on the receiver's clock.
+    pub fn into_piece(self, now: Duration) -> Piece {
         let convert_tail = |tail: wire::Tail| {
-            let kind = tail.readout_kind().specified().unwrap_or(default_kind);
+            let kind = tail.readout_kind().specified().unwrap_or(ReadoutKind::Score);
             let readout = Readout { positions: share(tail.reads), kind, labels: share(tail.labels) };
             Tail { conversation: tail.conversation, ids: tail.ids.into(), readout }
         };

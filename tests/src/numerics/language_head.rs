@@ -341,7 +341,7 @@ async fn a_leader_sends_the_labels_to_its_workers_and_rejects_a_conversation_wit
     let hello = worker::gateway_hello(&leader, Versions::CURRENT, "t");
     let (sender, mut answers) = worker::attach_with_hello(&leader, hello).await.unwrap();
 
-    // the second conversation is as an older gateway sends it
+    // the second conversation asks for a score
     let questions = questions(&golden_rows(LANGUAGE_MODEL)[1..2]);
     let ToReplica::Piece(mut piece) = worker::piece(1, &[&questions[0].ids, &[1, 2]]) else { panic!("no piece") };
     piece.tails[0].labels = questions[0].labels.to_vec();

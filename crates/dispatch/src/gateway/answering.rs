@@ -260,7 +260,7 @@ fn add_up_reply(
     };
     if partial_reads.len() != positions {
         let returned = partial_reads.len();
-        let problem = format!("it returned {returned} of {positions} step scores: older replicas return none");
+        let problem = format!("it returned {returned} of {positions} step scores");
         return Err(ScoringFailure::Replica(problem));
     }
 

@@ -187,7 +187,7 @@ fn an_incompatible_replica_is_disconnected_and_the_reason_shown() {
         ),
         (
             Welcome { ranks: 0, ..valid },
-            "violates the protocol: the welcome has no ranks, too many ranks or outputs, or no fingerprint",
+            "violates the protocol: the welcome has no or too many ranks or outputs, or no fingerprint",
         ),
     ] {
         let mut members = membership();

@@ -87,7 +87,7 @@ impl Dialer {
             )));
         }
 
-        let outputs = welcome.outputs.max(1) as usize;
+        let outputs = welcome.outputs as usize;
         on_event(Event::Welcomed { link, welcome });
 
         loop {

@@ -116,7 +116,8 @@ impl FakeReplica {
             ranks: 2,
             step_tokens: STEP_TOKENS,
             vocab: VOCAB,
-            outputs: 0,
+            outputs: 1,
+            readout_kinds: vec![wire::ReadoutKind::Score.into()],
             ..wire::ReplicaWelcome::default()
         };
         let state = Arc::new(State {
@@ -372,7 +373,7 @@ fn rejections(pieces: &[wire::Piece], problem: &str) -> ResponseMessage {
 
 /// Builds the results of a step. Each output after the first has its index as value, contributed by rank 0 alone.
 fn results(pieces: &[wire::Piece], welcome: &wire::ReplicaWelcome, behavior: ReplicaBehavior) -> ResponseMessage {
-    let outputs = welcome.outputs.max(1);
+    let outputs = welcome.outputs;
     let computed = |piece: &wire::Piece, tail: &wire::Tail| {
         let score = score(piece.prefix.iter().chain(&tail.ids));
         let logit = if behavior == ReplicaBehavior::NotFinite { f32::NAN } else { 1.0 };

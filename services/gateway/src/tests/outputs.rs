@@ -16,15 +16,24 @@ use crate::{ServiceLimits, ServiceOptions};
 
 const REFUSED: &str = "the model is served for its features, not its scores";
 
-/// Starts a gateway with a score cache and a replica with this number of outputs; 0 if it does not report the number.
+/// Starts a gateway with a score cache and a replica with this number of outputs. Several are features.
 async fn start(outputs: u32) -> (TestCluster, FakeReplica) {
     let limits = ServiceLimits { score_cache: 1 << 20, ..limits() };
     let (cluster, _) = TestCluster::with(ServiceOptions { limits, ..options() }, &[]).await;
     let mut fake = cluster.fake("a").await;
-    fake.configure(|properties| properties.welcome.outputs = outputs);
+    if outputs > 1 {
+        offer_features(&fake, outputs);
+    }
     fake.announce().await;
     cluster.observer.until(true).await;
     (cluster, fake)
+}
+
+fn offer_features(fake: &FakeReplica, count: u32) {
+    fake.configure(|properties| {
+        properties.welcome.outputs = count;
+        properties.welcome.readout_kinds = vec![proto::shard::v1::ReadoutKind::Features.into()];
+    });
 }
 
 async fn results(cluster: &TestCluster, output: Output) -> Result<Vec<v1::Result>, tonic::Status> {
@@ -86,18 +95,15 @@ async fn features_are_returned_only_on_request() {
     // the cached result is not returned as a score either
     assert_eq!((fake.pieces(), code(results(&cluster, Output::Score).await).0), (1, Code::InvalidArgument));
 
-    // older replicas do not report that they have one output
-    for outputs in [0, 1] {
-        let (cluster, fake) = start(outputs).await;
-        let (actual, message) = code(results(&cluster, Output::Features).await);
-        assert!(
-            actual == Code::InvalidArgument && message.contains("for its scores, not its features"),
-            "{actual:?} {message}"
-        );
-        assert_eq!(fake.pieces(), 0);
-        let result = results(&cluster, Output::Unspecified).await.unwrap().remove(0);
-        assert!(result.score.is_some() && result.outputs.is_empty(), "{result:?}");
-    }
+    let (cluster, fake) = start(1).await;
+    let (actual, message) = code(results(&cluster, Output::Features).await);
+    assert!(
+        actual == Code::InvalidArgument && message.contains("for its scores, not its features"),
+        "{actual:?} {message}"
+    );
+    assert_eq!(fake.pieces(), 0);
+    let result = results(&cluster, Output::Unspecified).await.unwrap().remove(0);
+    assert!(result.score.is_some() && result.outputs.is_empty(), "{result:?}");
 }
 
 #[tokio::test]
@@ -109,7 +115,7 @@ async fn a_reward_request_queued_before_a_features_replica_joins_is_refused() {
     cluster.until_unanswered(1).await;
 
     let mut fake = cluster.fake("a").await;
-    fake.configure(|properties| properties.welcome.outputs = 3);
+    offer_features(&fake, 3);
     fake.announce().await;
     let answer = call.await.unwrap();
     assert!(answer.status == 400 && answer.text.contains(REFUSED), "{} {}", answer.status, answer.text);

@@ -110,7 +110,7 @@ fn partial_logits_come_from_the_ranks_that_the_worker_owns() {
 /// Decodes bytes as each kind of message from gateways, workers and leaders.
 fn decode_any_message(bytes: &[u8]) {
     if let Ok(wire::AttachRequest { message: Some(FromGateway::Piece(piece)) }) = wire::AttachRequest::decode(bytes) {
-        piece.into_piece(Duration::ZERO, protocol::ReadoutKind::Score);
+        piece.into_piece(Duration::ZERO);
     }
     if let Ok(wire::JoinRequest { message: Some(FromWorker::Partials(sent)) }) = wire::JoinRequest::decode(bytes) {
         drop(decode_partials(sent, &(0..4), 1));
@@ -155,14 +155,4 @@ fn results_of_many_outputs_go_in_several_messages() {
         other => panic!("{other:?}"),
     });
     assert_eq!(counts.collect::<Vec<_>>(), [(2, 2), (2, 2), (2, 2), (2, 2), (2, 1)]);
-}
-
-#[test]
-fn a_conversation_of_an_older_gateway_gets_the_kind_that_the_replica_offers() {
-    use protocol::ReadoutKind::{Features, Score};
-
-    let tail = |kind: wire::ReadoutKind| wire::Tail { readout_kind: kind.into(), ..wire::Tail::default() };
-    let tails = vec![tail(wire::ReadoutKind::Unspecified), tail(wire::ReadoutKind::Score)];
-    let piece = wire::Piece { tails, ..wire::Piece::default() }.into_piece(Duration::ZERO, Features);
-    assert_eq!([piece.tails[0].readout.kind, piece.tails[1].readout.kind], [Features, Score]);
 }

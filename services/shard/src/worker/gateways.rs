@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use proto::shard::v1 as wire;
-use protocol::{PrefixChanges, ReadoutKind};
+use protocol::PrefixChanges;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -19,7 +19,6 @@ use crate::plan::GatewayId;
 /// The connected gateways. Dropping this closes their streams.
 pub(super) struct Gateways {
     started: Instant,
-    default_kind: ReadoutKind,
     attached: BTreeMap<GatewayId, AttachedGateway>,
     readers: JoinSet<()>,
     last_id: u64,
@@ -33,10 +32,9 @@ struct AttachedGateway {
 // === impl Gateways ===
 
 impl Gateways {
-    /// Creates an empty set. Times are measured from `started`. Conversations that name no kind of readout get
-    /// `default_kind`.
-    pub(super) fn new(started: Instant, default_kind: ReadoutKind) -> Self {
-        Self { started, default_kind, attached: BTreeMap::new(), readers: JoinSet::new(), last_id: 0 }
+    /// Creates an empty set. Times are measured from `started`.
+    pub(super) fn new(started: Instant) -> Self {
+        Self { started, attached: BTreeMap::new(), readers: JoinSet::new(), last_id: 0 }
     }
 
     /// Adds a gateway. Its messages are sent to `events`, and at the end [`LeaderEvent::Detached`].
@@ -48,13 +46,10 @@ impl Gateways {
         self.attached.insert(id, AttachedGateway { name: hello.gateway, outbox });
 
         let started = self.started;
-        let default_kind = self.default_kind;
         self.readers.spawn(async move {
             while let Ok(Some(request)) = requests.message().await {
                 let event = match request.message {
-                    Some(FromGateway::Piece(piece)) => {
-                        LeaderEvent::Arrived(id, piece.into_piece(started.elapsed(), default_kind))
-                    }
+                    Some(FromGateway::Piece(piece)) => LeaderEvent::Arrived(id, piece.into_piece(started.elapsed())),
                     Some(FromGateway::Demand(demand)) => LeaderEvent::DemandReported(id, demand.into()),
                     Some(FromGateway::Withdrawal(withdrawal)) => LeaderEvent::Withdrawn(id, withdrawal.tag()),
                     // the message is of a newer protocol version

@@ -238,7 +238,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         };
 
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
-        let gateways = Gateways::new(epoch.started, epoch.context.lobby.readout_kind);
+        let gateways = Gateways::new(epoch.started);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
         let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
         let leader = leader.with_cache(options.cache_settings(epoch.pool()));

@@ -93,7 +93,7 @@ pub struct RegisteredRank {
     pub holder: RankHolder,
     /// The version of the model that it computes.
     pub version: Version,
-    /// Its details; None until the files were read, and for older workers.
+    /// Its details; None until the files were read.
     pub details: Option<VersionDetails>,
     /// The reason why the weights cannot be loaded; empty if there is none.
     pub problem: String,
@@ -294,7 +294,7 @@ pub struct RankView {
     pub address: String,
     /// The version of the model that it would compute.
     pub version: Version,
-    /// Its details; None until the files were read, and for older workers.
+    /// Its details; None until the files were read.
     pub details: Option<VersionDetails>,
     /// The reason why the weights cannot be loaded; empty if there is none.
     pub problem: String,

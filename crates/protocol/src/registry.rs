@@ -60,7 +60,7 @@ pub fn epoch(replica: &str) -> String {
     format!("{REPLICAS}/{replica}/epoch")
 }
 
-/// Returns the key of a process whose model has slept. Older releases ignore it.
+/// Returns the key of a process whose model has slept.
 pub fn sleeper(configured_replica: &str, first_rank: usize) -> String {
     format!("{REPLICAS}/{configured_replica}/sleepers/{first_rank}")
 }
@@ -89,12 +89,6 @@ pub fn replica_of_model(process: &str, model: &str) -> String {
 /// Workers of all releases must arrive at the same name, or their ranks would not find each other.
 pub fn replica_of_version(configured_replica: &str, generation: u64) -> String {
     format!("{configured_replica}+{generation}")
-}
-
-/// Recovers the configured name of a replica for the records of older workers, which lack the field
-/// `configured_replica`. No other code takes the name of a replica apart.
-pub fn legacy_configured_replica(replica: &str, generation: u64) -> &str {
-    replica.strip_suffix(&replica_of_version("", generation)).unwrap_or(replica)
 }
 
 /// Returns a name as a part of a key. Characters that a key cannot have are written as `=` and their hexadecimal code.

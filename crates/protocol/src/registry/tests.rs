@@ -17,7 +17,7 @@ fn registry_keys_round_trip() {
 }
 
 #[test]
-fn a_loaded_version_has_the_keys_that_older_workers_use() {
+fn a_loaded_version_has_the_keys_that_the_last_release_uses() {
     assert_eq!(rank(&replica_of_version("a", 2), 1), "replicas/a+2/ranks/1");
     assert_eq!(epoch(&replica_of_version("a:m", 10)), "replicas/a:m+10/epoch");
 }

@@ -10,7 +10,7 @@ use discovery::{EtcdOptions, Incarnation, Key, Member, Registry};
 use proto::Message as _;
 use proto::shard::v1::{ModelRecord, RankRecord};
 use proto::v1::{ReplicaStatus, Warning};
-use protocol::registry::{REPLICAS, ReplicaKey, legacy_configured_replica, parse_key};
+use protocol::registry::{REPLICAS, ReplicaKey, parse_key};
 use runtime::health::HealthReport;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
@@ -129,10 +129,7 @@ impl Deployment {
 impl Rank {
     /// Returns the name of its replica in the worker's settings. All versions that a process holds have the same one.
     pub(super) fn configured_replica(&self) -> &str {
-        match self.record.configured_replica.as_str() {
-            "" => legacy_configured_replica(&self.replica, self.record.generation),
-            name => name,
-        }
+        &self.record.configured_replica
     }
 }
 

@@ -84,17 +84,12 @@ pub(super) fn read_rank(member: &Member) -> Result<Option<RegisteredRank>, Strin
         return Err("it is serving, but has no address or no epoch".to_owned());
     }
 
-    let configured_replica = if record.configured_replica.is_empty() {
-        registry::legacy_configured_replica(replica, record.generation).to_owned()
-    } else {
-        record.configured_replica
-    };
     let RankRecord { model, address, world_size: ranks, epoch, generation, fingerprint, problem, .. } = record;
     let version = Version { generation, fingerprint: fingerprint.into() };
     let holder = RankHolder { address, epoch, incarnation: member.holder.number() };
     Ok(Some(RegisteredRank {
         replica: replica.to_owned(),
-        configured_replica,
+        configured_replica: record.configured_replica,
         rank,
         model,
         state,

@@ -165,6 +165,7 @@ impl FakeReplica {
             epoch: welcome.epoch,
             generation: welcome.generation,
             fingerprint: welcome.fingerprint,
+            configured_replica: self.address.clone(),
             ..wire::RankRecord::default()
         }
     }

@@ -114,7 +114,7 @@ impl ContentRecord {
         }
 
         let expected = find_content(&record, generation, Some(&self.settings)).map(|content| content.digest.as_str());
-        let identity = self.bindings.identity(options, expected, &record, &peers).await?;
+        let identity = self.bindings.identity(options, expected, &record).await?;
 
         // The record knows files by the settings that name them, so it says nothing of a copy under another path.
         if expected.is_none()

@@ -22,7 +22,7 @@ pub(super) async fn sample(
     let hold = registry.member(&Key::new(registry::hold(&options.model))?).await?;
     let serving = hold.and_then(|member| HoldRecord::decode(&*member.value).ok()).map(|hold| hold.replica);
 
-    // older gateways write no hold
+    // there is no hold until a gateway has served the model
     let contents = Vec::from_iter(record.contents.iter().filter(|content| content.generation == generation));
     let has_other_files = !contents.is_empty() && contents.iter().all(|content| content.digest != options.files.digest);
     if has_other_files && serving.as_ref().is_none_or(|serving| *serving == options.replica) {

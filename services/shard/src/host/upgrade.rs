@@ -1,10 +1,8 @@
-//! Lets weights keep the digest and the fingerprints that an older release has given them.
+//! Lets weights keep the digest and the fingerprints that records and pins of 0.3.0 have stored for them.
 //!
-//! Those names cover only a sample of each large tensor. They must stay, because older replicas, pinned keys and running
-//! trainers compare them. So the first replica that hashes every byte *binds* each sampled name to its full one, and from
-//! then on no other files get that name in this cluster.
-//!
-//! A binding is written once, under a key of its own: older processes drop unknown fields from the model's record.
+//! Those names cover only a sample of each large tensor. They must stay, because pinned keys and running trainers
+//! compare them. So the first replica that hashes every byte *binds* each sampled name to its full one, and from then on
+//! no other files get that name in this cluster. A binding is written once, under a key of its own.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -12,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use discovery::{Change, Incarnation, Key, Registry};
 use generations::{ModelRecord, WeightsSource};
 use proto::Message as _;
-use proto::shard::v1::{RankRecord, SampleBinding};
+use proto::shard::v1::SampleBinding;
 use protocol::Fingerprints;
 
 use super::model::SourceDigests;
@@ -37,19 +35,17 @@ impl SampleBindings {
         Self { registry, first_digests: Arc::default() }
     }
 
-    /// Returns the identity that a version has in this cluster. `expected` is the record's digest for its generation, and
-    /// `peers` are some ranks of the model.
+    /// Returns the identity that a version has in this cluster. `expected` is the record's digest for its generation.
     pub(super) async fn identity(
         &self,
         options: &WorkerOptions,
         expected: Option<&str>,
         record: &ModelRecord,
-        peers: &[RankRecord],
     ) -> Result<ReplicaIdentity, Error> {
         let mut full = options.identity();
         let Some(sampled) = &options.files.sampled else { return Ok(full) };
 
-        let is_inherited = self.is_inherited(&sampled.digest, record, peers);
+        let is_inherited = self.is_inherited(&sampled.digest, record);
         let needs_sampled_digest = match expected {
             Some(expected) => expected == sampled.digest,
             None => is_inherited,
@@ -95,11 +91,10 @@ impl SampleBindings {
         Ok(full)
     }
 
-    /// Returns true if an older release has served weights with this digest, or may still load them.
-    fn is_inherited(&self, sampled_digest: &String, record: &ModelRecord, peers: &[RankRecord]) -> bool {
+    /// Returns true if the model's record had this sampled digest before this process started.
+    fn is_inherited(&self, sampled_digest: &String, record: &ModelRecord) -> bool {
         let digests = record.contents.iter().map(|content| content.digest.clone());
         self.first_digests.get_or_init(|| digests.collect()).contains(sampled_digest)
-            || peers.iter().any(|peer| peer.files.is_none())
     }
 
     /// Returns the sampled identity, except for named adapters that have changed: the digest does not cover them.

@@ -15,6 +15,7 @@ pub(in crate::check) fn rank(replica: &str, number: u32) -> Rank {
         epoch: 7,
         generation: 1,
         fingerprint: "0123456789abcdef".to_owned(),
+        configured_replica: replica.to_owned(),
         ..RankRecord::default()
     };
     let holder = Incarnation::new(u128::from(number) + replica.bytes().map(u128::from).sum::<u128>() * 100);

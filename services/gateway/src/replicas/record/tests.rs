@@ -4,9 +4,6 @@ use discovery::Incarnation;
 
 use super::*;
 
-/// The record of a rank that serves generation 2, as workers without the field `configured_replica` write it.
-const OLD_RECORD: &[u8] = b"\x0a\x01m\x10\x03\x1a\x03h:1\x20\x02\x28\x07\x30\x02\x3a\x01f";
-
 fn record() -> RankRecord {
     RankRecord {
         model: "m".to_owned(),
@@ -54,31 +51,6 @@ fn the_configured_replica_is_read_from_its_field_whatever_the_key() {
         let record = RankRecord { configured_replica: name.to_owned(), ..record() };
         assert_eq!(try_read(key, &record).unwrap().unwrap().configured_replica, name);
     }
-}
-
-#[test]
-fn the_record_of_an_older_worker_is_read_completely() {
-    for (replica, configured_replica) in [("a+2", "a"), ("a:m+2", "a:m"), ("a", "a"), ("a+12", "a+12")] {
-        let expected = RegisteredRank {
-            replica: replica.to_owned(),
-            configured_replica: configured_replica.to_owned(),
-            rank: 1,
-            model: "m".to_owned(),
-            state: RankPhase::Serving,
-            ranks: 2,
-            holder: RankHolder { address: "h:1".to_owned(), epoch: 7, incarnation: 9 },
-            version: Version { generation: 2, fingerprint: "f".into() },
-            details: None,
-            problem: String::new(),
-        };
-        assert_eq!(read_rank(&member(&registry::rank(replica, 1), OLD_RECORD.to_vec())), Ok(Some(expected)));
-    }
-}
-
-#[test]
-fn a_record_only_appends_a_field_to_that_of_an_older_worker() {
-    let record = RankRecord { generation: 2, ..record() };
-    assert_eq!(record.encode_to_vec(), [OLD_RECORD, b"\x4a\x01a"].concat());
 }
 
 #[test]

@@ -27,8 +27,6 @@ use crate::{Hold, Time, Version, VersionDetails};
 #[derive(Debug, Default)]
 pub(crate) struct Election {
     hold: Option<Hold>,
-    /// The last known [`Hold::peak_replicas`]. Gateways of 0.8.0 drop it when they write the record.
-    peak_replicas: Option<u64>,
     winner: Option<Hold>,
     vacancy: Option<Vacancy>,
 }
@@ -87,9 +85,6 @@ impl Election {
     }
 
     pub(crate) fn set_hold(&mut self, hold: Hold) {
-        if hold.peak_replicas.is_some() || self.hold.as_ref().is_none_or(|known| known.version != hold.version) {
-            self.peak_replicas = hold.peak_replicas;
-        }
         self.hold = Some(hold);
     }
 
@@ -121,7 +116,7 @@ impl Election {
         }
 
         // without a recorded peak, any of the other replicas may be a held one that a drain has moved
-        let peak = self.peak_replicas.map_or(offers.len() as u64, |peak| peak.max(eligible.len() as u64));
+        let peak = hold.peak_replicas.map_or(offers.len() as u64, |peak| peak.max(eligible.len() as u64));
         let served = match winner {
             Some(winner) => Some(self.accept(winner, &offers, peak)),
             None if is_new_generation => None,

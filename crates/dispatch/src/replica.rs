@@ -40,9 +40,9 @@ pub struct Hold {
     pub replica: Arc<str>,
     /// The version.
     pub version: Version,
-    /// Its details; None if the replica is of an older release.
+    /// Its details; None if a stored hold of 0.8.0 lacks them.
     pub details: Option<VersionDetails>,
-    /// The most replicas that have had its numerics at a time; None if an older gateway has written it.
+    /// The most replicas that have had its numerics at a time; None in a stored hold of 0.8.0.
     pub peak_replicas: Option<u64>,
 }
 

@@ -32,8 +32,6 @@ struct Fleet {
     log: Vec<RegistryChange>,
     records: BTreeMap<usize, RegisteredRank>,
     hold: Option<Hold>,
-    /// Number of gateways that, like those of 0.8.0, drop the peak when they name another replica in the hold.
-    old_gateways: usize,
     /// The version that gateways serve at each revision.
     served: BTreeMap<usize, Version>,
 }
@@ -77,7 +75,6 @@ impl Fleet {
             log: Vec::new(),
             records: BTreeMap::new(),
             hold: None,
-            old_gateways: 0,
             served: BTreeMap::new(),
         };
         fleet.restart_gateways();
@@ -178,19 +175,12 @@ impl Fleet {
             if let Some(proposal) = self.gateways[gateway].core.propose_hold(self.now)
                 && proposal.replaces(self.hold.as_ref())
             {
-                self.store(gateway, proposal.hold);
+                self.store(proposal.hold);
             }
         }
     }
 
-    fn store(&mut self, gateway: usize, mut hold: Hold) {
-        if gateway < self.old_gateways {
-            hold.peak_replicas = None;
-            if self.hold.as_ref().is_some_and(|stored| stored.replica == hold.replica || stored.version != hold.version)
-            {
-                return;
-            }
-        }
+    fn store(&mut self, hold: Hold) {
         self.hold = Some(hold.clone());
         self.log.push(RegistryChange::Held { model: MODEL.to_owned(), hold });
     }

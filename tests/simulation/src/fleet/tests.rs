@@ -2,7 +2,7 @@
 
 use dispatch::RankPhase;
 
-use super::{Fleet, GATEWAYS, Pod};
+use super::{Fleet, Pod};
 
 const H100: Pod = Pod { gpu: "H100", generation: 1, weights: "old", adapters: "" };
 const A100: Pod = Pod { gpu: "A100", ..H100 };
@@ -117,10 +117,9 @@ fn five_replicas_win_the_fleet_back_from_an_odd_first_pod() {
 }
 
 #[test]
-fn a_drain_down_to_one_replica_keeps_the_version_also_beside_old_gateways() {
+fn a_drain_down_to_one_replica_keeps_the_version() {
     for (seed, half) in (0..12).flat_map(|seed| [(seed, 3), (seed, 8)]) {
         let mut fleet = Fleet::start(seed, [H100, A100].repeat(half));
-        fleet.old_gateways = seed as usize % 3;
         for pod in 0..half - 1 {
             fleet.stop(2 * pod);
             fleet.run_for(5);
@@ -132,14 +131,13 @@ fn a_drain_down_to_one_replica_keeps_the_version_also_beside_old_gateways() {
 }
 
 #[test]
-fn an_upgrade_of_gateways_keeps_the_version_of_a_small_minority() {
+fn a_stored_hold_without_a_peak_keeps_the_version_of_a_small_minority() {
     for others in [3, 6] {
         let mut fleet = Fleet::start(1, [vec![H100; 3], vec![A100; others]].concat());
-        fleet.old_gateways = GATEWAYS;
         (0..2).for_each(|pod| fleet.stop(pod));
         fleet.run_for(5);
 
-        fleet.old_gateways = 0;
+        fleet.store(dispatch::Hold { peak_replicas: None, ..fleet.hold.clone().unwrap() });
         fleet.restart_gateways();
         fleet.run_for(120);
         fleet.assert_has_served(&[H100]);

@@ -522,9 +522,6 @@ impl Membership {
             serving.adapter_generations = self.adapter_generations().into();
             serving.max_tokens = self.max_tokens(&announcement.version);
             serving.has_long_steps = ready.iter().any(|announcement| announcement.has_long_steps);
-        }
-        // Older replicas report no cost.
-        if let Some(announcement) = ready.iter().find(|announcement| announcement.cost.keys_per_token.is_some()) {
             serving.cost = announcement.cost;
         }
 

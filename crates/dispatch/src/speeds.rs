@@ -126,13 +126,6 @@ impl Speeds {
         replica.silence = Duration::ZERO;
     }
 
-    /// Records that a replica has answered. Older leaders report no steps, so this is all that is known of them.
-    pub(crate) fn record_answer(&mut self, id: ReplicaId) {
-        if self.replicas.get(&id).is_some_and(|replica| replica.mean.is_none()) {
-            self.forget(id);
-        }
-    }
-
     pub(crate) fn forget(&mut self, id: ReplicaId) {
         self.replicas.remove(&id);
     }

@@ -68,7 +68,6 @@ impl Core {
             self.fleet.record_success(replica);
         }
         self.fleet.record_progress(now, replica);
-        self.speeds.record_answer(replica);
         self.report_if_idle(replica, actions);
     }
 

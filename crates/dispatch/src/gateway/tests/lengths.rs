@@ -88,7 +88,7 @@ fn the_limit_follows_the_replica_that_holds_most_and_outlasts_its_restart() {
     };
 
     let mut core = long_core();
-    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 0, 0)), Some(STEP_TOKENS), "an old replica");
+    assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 0, 0)), Some(STEP_TOKENS), "a replica without a pool");
     assert_eq!(max_tokens(join_with_pool(&mut core, at(0), 1, 1000)), Some(1000));
     admit_one(&mut core, 0, 900_000, 800);
     assert_eq!(failures(handle(&mut core, at(200), Event::Tick)), []);

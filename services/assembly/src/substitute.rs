@@ -65,7 +65,7 @@ pub fn serve_from_record(
         let version = open(&at_commit(spec_for_encoding(spec, &source.weights), content), hub, Purpose::Encode);
         match version.and_then(|version| serve_like(&version, served, lost)) {
             Ok(mut model) => {
-                // older replicas know only the first digest
+                // the folder of a job has stored the original's digest
                 std::mem::swap(&mut model.text_digest, &mut model.equivalent_text_digest);
                 tracing::warn!(
                     model = served.name,

@@ -10,8 +10,8 @@
 //!   so a wrong clock neither ends nor resets the period of the other gateways. A gateway closes its own lease in a
 //!   period that it has left, so that the entry has one lease for each gateway.
 //!
-//! Older gateways know only the latest period, and the oldest neither credit nor the retry queue. They omit the other
-//! fields when they write, and a missing field means none.
+//! Entries that were stored before 0.10.0 have only the latest period, and some neither credit nor a retry queue. A
+//! missing field means none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -31,7 +31,7 @@ use crate::retry_queue::RetryQueue;
 pub struct Shares {
     gateways: BTreeMap<String, GatewayShare>,
 
-    /// The same time as `pool_updated_millis` in whole seconds, which is all that the previous release knows.
+    /// The same time as `pool_updated_millis` in whole seconds. Version 1 of the format has only this field.
     #[serde(rename = "freed")]
     pool_updated: Moment,
     /// Time at which the pool had `pool_credit`, in milliseconds since 1970. It has refilled since.
@@ -43,7 +43,7 @@ pub struct Shares {
     #[serde(rename = "busy", default)]
     pub(crate) pooled_until: u64,
 
-    // The fields of the latest period's `Leases`, at the places where older gateways read them.
+    // The fields of the latest period's `Leases`, at the places where an entry with one period has them.
     #[serde(rename = "since")]
     budget_start: Moment,
     #[serde(rename = "spent")]
@@ -317,11 +317,6 @@ impl Shares {
         self.set_periods(periods);
     }
 
-    /// Returns the start of the latest period.
-    pub(crate) fn budget_start(&self) -> Moment {
-        self.budget_start
-    }
-
     /// Returns true if a gateway has a lease in any period.
     pub(crate) fn has_lease(&self, gateway: &str) -> bool {
         self.periods().iter().any(|leases| leases.of(gateway).leased > 0)
@@ -400,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_that_the_previous_release_omits_are_empty() {
+    fn fields_that_a_stored_entry_lacks_are_empty() {
         let stored = r#"{"gateways":{},"freed":"1970-01-01T00:00:00Z","since":"1970-01-01T00:00:00Z","spent":0}"#;
 
         assert_eq!(serde_json::from_str::<Shares>(stored).unwrap(), Shares::default());

@@ -72,8 +72,6 @@ const SPENT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_ABSENCE: Duration = Duration::from_secs(10 * 60);
 /// Maximum number of absent gateways that keep their leases, as the registry accepts 16 KiB for a key.
 const MAX_ABSENT_GATEWAYS: usize = 32;
-/// Time by which the clocks of gateways may differ in the ordinary course.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// A request gets a slot this long before its wait ends, to leave time for the write.
 const SLOT_LEAD_TIME: Duration = Duration::from_millis(500);
@@ -403,12 +401,7 @@ impl Limiter {
     fn plan_lease(&mut self, limits: &KeyLimits, next: &mut Shares, planner: Planner<'_>) {
         let Some(budget) = limits.budget else { return };
         let window = planner.now.date.window(budget.period);
-        let mut leases = match next.leases(&window) {
-            Some(leases) => leases,
-            // An older gateway has just ended this period. Begun again, it would have its whole budget.
-            None if next.budget_start() == window.end && planner.now.date + MAX_CLOCK_SKEW >= window.end => return,
-            None => Leases::new(window.start),
-        };
+        let mut leases = next.leases(&window).unwrap_or_else(|| Leases::new(window.start));
         if window != self.lease_window {
             self.apply_leases(window, &leases, planner);
         }

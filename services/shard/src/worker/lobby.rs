@@ -209,10 +209,6 @@ impl Lobby {
     /// Checks that a gateway has read the leader's incarnation and the last promotion, and returns the protocol version.
     fn check_gateway(&self, hello: &wire::GatewayHello) -> Result<u32, Status> {
         let version = common_version(hello.protocol)?;
-        if hello.leader.is_empty() {
-            let problem = "a gateway must name the replica's leader since version 2 of the inner protocol";
-            return Err(Status::failed_precondition(problem));
-        }
         if decode_incarnation(&hello.leader)? != self.incarnation {
             // the gateway may have read the record of a previous leader
             return Err(not_open());

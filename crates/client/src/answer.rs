@@ -211,8 +211,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
 }
 
 fn convert_failure(status: v1::Status, result: v1::Result) -> ScoreFailure {
-    // older gateways send the message alone, without a problem
-    let problem = result.problem.unwrap_or_else(|| v1::Problem { message: result.error, ..v1::Problem::default() });
+    let problem = result.problem.unwrap_or_default();
     ScoreFailure {
         status,
         code: problem.code(),

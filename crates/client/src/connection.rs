@@ -213,7 +213,7 @@ impl GatewayConnection {
         let mut client = self.status_client();
         self.short_request(client.get_status(v1::GetStatusRequest {})).await.map_err(|status| match status.code() {
             Code::Unimplemented if status.message().is_empty() => {
-                Status::unimplemented("the server has no status service: it is not a gateway, or it is too old")
+                Status::unimplemented("the server has no status service: it is not a gateway")
             }
             _ => status,
         })
@@ -225,14 +225,7 @@ impl GatewayConnection {
     /// The status of the failed request.
     pub async fn usage(&self, month: String) -> Result<v1::GetUsageResponse, Status> {
         let mut client = self.status_client();
-        self.short_request(client.get_usage(v1::GetUsageRequest { month })).await.map_err(|status| {
-            match status.code() {
-                Code::Unimplemented if status.message().is_empty() => {
-                    Status::unimplemented("the gateway is too old to keep the usage of months: upgrade it")
-                }
-                _ => status,
-            }
-        })
+        self.short_request(client.get_usage(v1::GetUsageRequest { month })).await
     }
 
     fn status_client(&self) -> StatusServiceClient<InterceptedService<Channel, BearerToken>> {
@@ -344,22 +337,30 @@ impl GatewayConnection {
         Ok(self.reward_client().tokenize(terms.request(request)).await?.into_inner())
     }
 
+    /// Checks the release of the gateway by the models that it serves.
+    ///
+    /// # Errors
+    /// If the gateway is so old that it would ignore some options and fields in silence.
+    pub fn check_release(&self, served: &[v1::Model]) -> Result<(), Error> {
+        if served.iter().any(|model| model.reads_rubrics.is_none()) {
+            return Err(Error::OldGateway { endpoint: self.name.clone() });
+        }
+        Ok(())
+    }
+
     /// Selects the requested model among the served ones.
     ///
     /// # Errors
     /// If the gateway is too old, or the model is not served, accepts only shorter conversations, or cannot normalize.
     pub fn select_model(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
+        self.check_release(&served)?;
         let endpoint = self.name.clone();
-        // gateways without this field ignore some options and fields in silence
-        if served.iter().any(|model| model.reads_rubrics.is_none()) {
-            return Err(Error::OldGateway { endpoint });
-        }
         let Some(model) = find_model(&served, &options.model).cloned() else {
             let served = served.into_iter().map(|model| model.name).collect();
             return Err(Error::Model { endpoint, wanted: options.model.clone(), served });
         };
 
-        let limit = model.max_accepted_length.max(model.max_length);
+        let limit = model.max_accepted_length;
         // the error for a length that a reward's file sets names that file
         if options.max_length > limit && !model.fixed_options.contains_key("max_length") {
             return Err(Error::Length { endpoint, wanted: options.max_length, limit });

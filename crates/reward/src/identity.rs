@@ -78,7 +78,7 @@ impl RewardIdentity {
             .with(NORMALIZATION, &normalization.unwrap_or_default())
     }
 
-    /// Returns the identity of a served reward; None if its gateway is too old, or has not seen a replica yet.
+    /// Returns the identity of a served reward; None if its gateway has not seen a replica yet.
     pub fn from_model(model: &v1::Model) -> Option<Self> {
         let parts = model.reward_parts.iter().cloned().filter_map(ResolvedPart::from_wire).collect();
         (!model.reward_inputs.is_empty()).then(|| Self { parts, ..model.reward_inputs.clone().into() })

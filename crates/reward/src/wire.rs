@@ -69,7 +69,7 @@ impl RewardOptions {
         v1::Model {
             defaults: Some(wire.clone()),
             policy: self.messages.reading().format.policy().map(|policy| json!(policy).to_string()).unwrap_or_default(),
-            // older clients read these fields, so a new option needs none
+            // the API has these fields beside `defaults`, and a new option needs none
             system_message: wire.system_message,
             reasoning: wire.reasoning,
             unread: wire.unread,
@@ -91,19 +91,7 @@ impl RewardOptions {
                 .map_err(|error| OptionError::new("policy", error))?
                 .register();
         }
-        if let Some(defaults) = &model.defaults {
-            return Self::from_wire(defaults);
-        }
-        Self::from_wire(&v1::Options {
-            system_message: model.system_message,
-            reasoning: model.reasoning,
-            unread: model.unread,
-            policy_format: model.policy_format.clone(),
-            strict_special_tokens: model.strict_special_tokens,
-            guesses: model.guesses,
-            rubric_lines: model.rubric_lines,
-            ..v1::Options::default()
-        })
+        Self::from_wire(&model.defaults.clone().unwrap_or_default())
     }
 }
 

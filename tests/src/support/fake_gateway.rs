@@ -191,8 +191,9 @@ fn timing() -> Option<v1::Timing> {
 }
 
 fn fail_all(status: v1::Status, item: &mut v1::ItemResult) {
+    let problem = Some(v1::Problem { message: "no replica".to_owned(), ..v1::Problem::default() });
     for result in &mut item.results {
-        *result = v1::Result { status: status.into(), error: "no replica".to_owned(), ..v1::Result::default() };
+        *result = v1::Result { status: status.into(), problem: problem.clone(), ..v1::Result::default() };
     }
 }
 
@@ -323,6 +324,7 @@ impl RewardService for Service {
         let model = |name: &&str| v1::Model {
             name: (*name).to_owned(),
             max_length: 100,
+            max_accepted_length: 100,
             replicas_ready: behaviour.ready_replicas,
             is_default: behaviour.models.len() == 1,
             reads_rubrics: Some(false),

@@ -3,7 +3,8 @@
 use super::*;
 
 fn wire_result(status: i32, score: Option<f32>) -> v1::Result {
-    v1::Result { status, score, tokens: 7, truncated_from: 9, error: "why".to_owned(), ..v1::Result::default() }
+    let problem = Some(v1::Problem { message: "why".to_owned(), ..v1::Problem::default() });
+    v1::Result { status, score, tokens: 7, truncated_from: 9, problem, ..v1::Result::default() }
 }
 
 /// Returns an item with this many conversations.

@@ -22,7 +22,7 @@ async fn an_old_gateway_is_refused() {
 #[tokio::test]
 async fn choosing_a_model_checks_its_name_and_max_length() {
     let choose = |names: &[&str], model_name: &str, max_length| {
-        let model = |name: &&str| v1::Model { max_length: 100, is_default: names.len() == 1, ..model(name) };
+        let model = |name: &&str| v1::Model { max_accepted_length: 100, is_default: names.len() == 1, ..model(name) };
         let options = v1::Options { model: model_name.to_owned(), max_length, ..v1::Options::default() };
         let chosen = gateway().select_model(names.iter().map(model).collect(), &options);
         chosen.map(|model| model.name).map_err(|error| error.to_string())

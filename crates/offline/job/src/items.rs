@@ -36,15 +36,6 @@ pub fn to_items(mut input: Input) -> impl ExactSizeIterator<Item = v1::Item> {
     })
 }
 
-/// Returns inputs that a gateway without `has_message_responses` reads alike: it removes end tokens in groups.
-pub(crate) fn for_older_gateway(input: Input) -> Vec<Input> {
-    let indices = Vec::from_iter(0..input.conversation_count());
-    if input.kept_end_token(&indices).is_empty() {
-        return vec![input];
-    }
-    indices.into_iter().map(|index| input.with_content(Content::Messages(input.conversation(index)))).collect()
-}
-
 fn to_item(input: Input) -> v1::Item {
     let Input { content, variables, guesses, mut fallback, start } = input;
     let [tools, documents, chat_template_kwargs] = variables.to_fields();

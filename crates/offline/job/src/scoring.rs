@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::columns::ItemColumns;
 use crate::error::{Error, Result};
-use crate::items::{for_older_gateway, to_items, to_row_failure};
+use crate::items::{to_items, to_row_failure};
 use crate::lowest::SplitGroup;
 use crate::row::{JobRow, ScoreOutcome, ScoredRow};
 use crate::sample::warn_of_other_options;
@@ -167,14 +167,11 @@ fn to_work<T>(
     model: &v1::Model,
     options: &RewardOptions,
 ) -> impl Iterator<Item = WorkItem<Option<PendingRow<T>>>> + use<T> {
-    let JobRow { tag, conversations, mut inputs, step_positions, rubric, unread, source } = row;
+    let JobRow { tag, conversations, inputs, step_positions, rubric, unread, source } = row;
     let is_sent: Vec<_> = conversations.iter().map(Result::is_ok).collect();
     let mut columns = ItemColumns::new(source.as_ref(), &rubric, model, &is_sent);
     drop(source);
 
-    if model.policy_format.is_empty() {
-        inputs = inputs.into_iter().flat_map(for_older_gateway).collect();
-    }
     let group = SplitGroup::new(&inputs, &is_sent, options);
     let items_by_input: Vec<_> = inputs.into_iter().map(to_items).collect();
     let item_count: usize = items_by_input.iter().map(ExactSizeIterator::len).sum();
@@ -291,7 +288,8 @@ impl<T> PendingRow<T> {
     }
 }
 
-/// Gives responses without an answer their fallback reward as a score. Gateways up to 0.8.0 report them as failures.
+/// Gives responses without an answer their fallback reward as a score. They are failures so far if only another item of
+/// their split group has a score.
 fn score_by_fallback(outcomes: &mut [ScoreOutcome], known_fingerprint: &str) {
     let fingerprint = outcomes.iter().flatten().next().map_or(known_fingerprint, |score| &score.fingerprint).to_owned();
     for outcome in outcomes {

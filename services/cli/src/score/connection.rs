@@ -237,8 +237,7 @@ pub(crate) fn row_reader(client: &Client, columns: Vec<(String, String)>) -> Row
     let compares = model.compares_responses;
     let needs = match serde_json::from_str::<PairRule>(&model.pair_rule) {
         Ok(rule) => rule.into_needs(compares, messages.rubric_lines),
-        // an older gateway does not send the rule
-        Err(_) if !model.judge.is_empty() => ModelNeeds::Rubric(Arc::new(move |_| compares)),
+        // only judges have a rule
         Err(_) if compares => ModelNeeds::Group,
         Err(_) => ModelNeeds::Single,
     };

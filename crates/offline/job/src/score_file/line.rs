@@ -142,7 +142,7 @@ fn non_empty<T>(list: &[T]) -> Option<&[T]> {
     (!list.is_empty()).then_some(list)
 }
 
-/// Returns the fallback reward and its reason. Older gateways name no reason.
+/// Returns the fallback reward and its reason.
 fn fallback(outcome: &ScoreOutcome) -> Option<(f32, Option<&str>)> {
     match outcome {
         Ok(score) => score.is_fallback.then(|| (score.score, Some(FallbackReason::NoAnswer.as_str()))),

@@ -220,7 +220,7 @@ fn to_conversations(item: &ComparisonItem) -> Conversations {
     Conversations { rubric: item.rubric.clone(), unread: item.unread, ..read }
 }
 
-/// Collects the verdicts on the responses of a comparison by criterion. Older gateways do not tell the weights.
+/// Collects the verdicts on the responses of a comparison by criterion.
 fn criterion_scores(scores: &[Score]) -> Vec<CriterionScores> {
     let mut criteria = Vec::new();
     for (index, verdict) in scores.iter().take(1).flat_map(|score| &score.criteria).enumerate() {

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -70,10 +71,15 @@ impl ModelClient {
         for _ in 0..untried.count() {
             match untried.dial().await {
                 Ok(gateway) => {
-                    // a process that hangs still accepts connections
-                    if let Some(status) = gateway.models().await.err().filter(is_lost) {
-                        reasons.push(format!("{}: {}", gateway.name, status_text(&status)));
-                        continue;
+                    match gateway.models().await {
+                        Ok(models) => gateway.check_release(&models)?,
+                        // a process that hangs still accepts connections
+                        Err(status) if is_lost(&status) => {
+                            reasons.push(format!("{}: {}", gateway.name, status_text(&status)));
+                            continue;
+                        }
+                        // the audit log records a refused change
+                        Err(_) => {}
                     }
                     return Ok(Self {
                         model: model.to_owned(),
@@ -95,13 +101,9 @@ impl ModelClient {
         Self { wait_timeout: wait.timeout, ..self }
     }
 
-    /// Sets the generation that must be served. Fails if the gateway would ignore it.
-    pub(super) async fn expecting(self, expect: ExpectArgs) -> Result<Self> {
-        let Some(expected) = expect.expect else { return Ok(self) };
-        if let Some(versions) = self.permitted_versions().await? {
-            ensure!(versions.checks_expect, "{}: the gateway is too old for --expect", self.gateway().name);
-        }
-        Ok(Self { expected: expected.get(), ..self })
+    /// Sets the generation that must be served.
+    pub(super) fn expecting(self, expect: ExpectArgs) -> Self {
+        Self { expected: expect.expect.map_or(0, NonZeroU64::get), ..self }
     }
 
     /// Returns the versions before a change; None if the gateway refuses the caller. The change must be sent even then,
@@ -157,15 +159,6 @@ impl ModelClient {
         action: VersionAction,
         request: ChangeVersionsRequest,
     ) -> Result<ChangeVersionsResponse> {
-        // a gateway that does not know `expect` does not know `digest` either, and would load any files
-        if !request.digest.is_empty() {
-            ensure!(
-                self.versions().await?.checks_expect,
-                "{}: the gateway is too old for --digest",
-                self.gateway().name
-            );
-        }
-
         for source in [&request.source, &request.adapter].map(Path::new) {
             if source.is_relative()
                 && let Ok(folder) = source.canonicalize()
@@ -249,8 +242,7 @@ impl ModelClient {
         self.change(VersionAction::Unload, generation).await?;
         let progress = async |versions: &ModelVersions| {
             let Some(version) = find_version(versions, generation) else { return Ok(Progress::Done) };
-            // older gateways do not say which versions are being unloaded
-            ensure!(version.is_unloading || !versions.checks_expect, "generation {generation} was loaded again");
+            ensure!(version.is_unloading, "generation {generation} was loaded again");
             Ok(Progress::Replicas { done: 0, total: version.replicas as usize })
         };
         self.wait("replicas are freeing its memory", progress).await.map(drop)

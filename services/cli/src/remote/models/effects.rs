@@ -133,12 +133,11 @@ impl Trial {
             loaded.join(", ")
         );
         let scored_as = match report(&client, served, generation).await {
-            // an older gateway names none
-            Some(listing) if !listing.scored_as.is_empty() => {
+            Some(listing) => {
                 report_scoring(&client.model, &listing);
                 listing.scored_as
             }
-            _ => client.model,
+            None => client.model,
         };
         Ok(Self { scored_as, served: (served > 0).then_some(served) })
     }

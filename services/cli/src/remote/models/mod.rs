@@ -37,7 +37,7 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
     let text = match command {
         ModelsCommand::List { target, json } => list(connect(target).await?, *json).await?,
         ModelsCommand::Load { target, weights, promote, replace, expect, wait } => {
-            let client = connect(target).await?.with_wait(*wait).expecting(*expect).await?;
+            let client = connect(target).await?.with_wait(*wait).expecting(*expect);
             client.check_may_load().await?;
             let weights = &content::with_base(&client, weights.clone()).await?;
             if *replace {
@@ -56,12 +56,12 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
             return verify::run(target, *generation, check, *json).await;
         }
         ModelsCommand::Promote { target, generation, expect } => {
-            let client = connect(target).await?.expecting(*expect).await?;
+            let client = connect(target).await?.expecting(*expect);
             with_report(&client, client.serve(VersionAction::Promote, *generation)).await?;
             format!("generation {generation} is served\n")
         }
         ModelsCommand::Rollback { target, expect } => {
-            let client = connect(target).await?.expecting(*expect).await?;
+            let client = connect(target).await?.expecting(*expect);
             let changed = with_report(&client, client.serve(VersionAction::Rollback, 0)).await?;
             let state = if changed.is_unchanged { "already served, and nothing has changed" } else { "served again" };
             format!("generation {} is {state}\n", changed.generation)

@@ -71,7 +71,11 @@ fn progress(versions: &ModelVersions) -> Result<Progress> {
 
 /// Returns the last change that has unloaded a generation.
 fn last_unload(versions: &ModelVersions, generation: u64) -> Option<&VersionChange> {
-    versions.changes.iter().rev().find(|change| unloaded_generation(change) == Some(generation))
+    versions
+        .changes
+        .iter()
+        .rev()
+        .find(|change| change.action() == VersionAction::Unload && change.generation == generation)
 }
 
 /// Returns the reason why the replacement has ended, and what is served.
@@ -88,24 +92,8 @@ pub(super) fn explain_failure(versions: &ModelVersions, generation: u64) -> Stri
     format!("{reason}\ngeneration {served} is served as before, {state}")
 }
 
-/// Returns the generation that a change has unloaded; None for other changes.
-fn unloaded_generation(change: &VersionChange) -> Option<u64> {
-    match change.action() {
-        VersionAction::Unload => Some(change.generation),
-        VersionAction::Unspecified => legacy_unloaded_generation(&change.change),
-        _ => None,
-    }
-}
-
-/// Parses `unload 2` and `unload 2, because ...`. A change that an older gateway has stored or sent has only this text.
-fn legacy_unloaded_generation(text: &str) -> Option<u64> {
-    text.strip_prefix("unload ")?.split(',').next()?.parse().ok()
-}
-
 #[cfg(test)]
 mod tests {
-    use proto::Message as _;
-
     use super::*;
 
     fn first_line_of_explanation(changes: Vec<VersionChange>, generation: u64) -> String {
@@ -126,19 +114,6 @@ mod tests {
         ];
         assert_eq!(first_line_of_explanation(changes.clone(), 2), "any words");
         assert_eq!(first_line_of_explanation(changes, 3), "the replacement was cancelled");
-    }
-
-    #[test]
-    fn the_changes_of_older_gateways_are_found_by_their_text() {
-        let sent: [&[u8]; 4] = [
-            b"\x08\x05\x1a\x2funload 2, because it cannot be loaded: a: wrong",
-            b"\x08\x06\x12\x03ops\x1a\x08unload 3",
-            b"\x08\x07\x1a\x09unload 20",
-            b"\x08\x08\x1a\x09promote 2",
-        ];
-        let changes = sent.map(|bytes| VersionChange::decode(bytes).unwrap()).to_vec();
-        assert_eq!(first_line_of_explanation(changes.clone(), 2), "unload 2, because it cannot be loaded: a: wrong");
-        assert_eq!(first_line_of_explanation(changes, 3), "unload 3");
     }
 
     #[test]

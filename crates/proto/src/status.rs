@@ -12,7 +12,7 @@ impl GetStatusResponse {
         self.usage.iter().chain(&self.named_runs)
     }
 
-    /// Returns true if a model sleeps. An older gateway says so only in its waits, which leave out named adapters.
+    /// Returns true if a model sleeps. If its replicas know it by an alias, only its wait says so.
     pub fn is_asleep(&self, model: &ModelStatus) -> bool {
         model.is_asleep || self.waits.iter().any(|wait| wait.model == model.name && wait.reason() == WaitReason::Asleep)
     }

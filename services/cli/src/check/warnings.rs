@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use client::{Endpoint, Endpoints, status_text};
-use proto::v1::{BudgetStatus, GetStatusResponse, KnownAnswerVerdict, ReplicaStatus, Usage, Warning, WarningKind};
+use proto::v1::{GetStatusResponse, KnownAnswerVerdict, ReplicaStatus, Usage, Warning, WarningKind};
 
 use super::deployment::Deployment;
 use super::finding::Finding;
@@ -48,7 +48,7 @@ async fn read_status(endpoint: Endpoint) -> Result<GetStatusResponse, String> {
 
 /// Says how many of a cluster's gateways these statuses are from. The address of a load balancer reaches only one.
 fn count_checked_gateways(statuses: &[GetStatusResponse]) -> Option<Finding> {
-    // a single gateway names no others, and neither does an older one
+    // a single gateway names no others
     let lists = Vec::from_iter(statuses.iter().map(|status| &status.other_gateways).filter(|names| !names.is_empty()));
     let mut unchecked = (*lists.first()?).clone();
     let total = unchecked.len() + 1;
@@ -114,11 +114,7 @@ fn judge_passed_answers<'a>(replicas: impl Iterator<Item = &'a ReplicaStatus>) -
 /// Returns a finding for each warning, once for all gateways and etcd.
 fn judge_warnings(statuses: &[GetStatusResponse], of_registry: &[Warning]) -> Vec<Finding> {
     let mut warnings = of_registry.to_vec();
-    for status in statuses {
-        warnings.extend(status.warning_details.iter().cloned());
-        // an older gateway reports its budgets without their warnings
-        warnings.extend(status.budgets.iter().filter_map(BudgetStatus::warning));
-    }
+    warnings.extend(statuses.iter().flat_map(|status| &status.warning_details).cloned());
     let mut seen = BTreeSet::new();
     warnings.retain(|warning| seen.insert((warning.kind, warning.subject.clone())));
 
@@ -172,22 +168,9 @@ mod tests {
     }
 
     #[test]
-    fn a_budget_is_named_once_by_old_and_new_gateways() {
-        let budget = |key: &str, remaining| BudgetStatus {
-            key: key.to_owned(),
-            tokens: 100,
-            remaining,
-            ..BudgetStatus::default()
-        };
-        let old = GetStatusResponse {
-            budgets: vec![budget("low", 10), budget("enough", 11)],
-            ..GetStatusResponse::default()
-        };
-        let new = GetStatusResponse { warning_details: Vec::from_iter(old.budgets[0].warning()), ..old.clone() };
-
-        for statuses in [vec![old.clone()], vec![new.clone(), new, old]] {
-            let findings = judge_warnings(&statuses, &[]);
-            assert!(findings.len() == 1 && findings[0].text.contains("key low has only 10 of 100"), "{findings:?}");
-        }
+    fn a_warning_of_several_gateways_is_named_once() {
+        let warning = Warning { message: "key low has only 10 of 100".to_owned(), ..Warning::default() };
+        let status = GetStatusResponse { warning_details: vec![warning], ..GetStatusResponse::default() };
+        assert_eq!(judge_warnings(&[status.clone(), status], &[]).len(), 1);
     }
 }

@@ -175,17 +175,6 @@ fn measure_since(status: &mut v1::GetStatusResponse, previous: &v1::GetStatusRes
     }
 }
 
-/// Returns the names of the models that sleep. An older gateway tells it only with its versions.
-async fn sleeping_models(gateway: &GatewayConnection, status: &v1::GetStatusResponse) -> Vec<String> {
-    let mut asleep = Vec::new();
-    for model in status.models.iter().filter(|model| model.replicas_ready == 0) {
-        if status.is_asleep(model) || gateway.versions(&model.name).await.is_ok_and(|versions| versions.asleep) {
-            asleep.push(model.name.clone());
-        }
-    }
-    asleep
-}
-
 /// A client that polls the gateways.
 struct StatusPoller {
     endpoints: Endpoints,
@@ -236,7 +225,8 @@ impl StatusPoller {
             measure_since(&mut status, last, now - *last_time);
         }
 
-        let asleep = sleeping_models(&gateway, &status).await;
+        let asleep =
+            status.models.iter().filter(|model| status.is_asleep(model)).map(|model| model.name.clone()).collect();
         let report =
             GatewayReport { endpoint: gateway.name.clone(), status, asleep, has_measured_rates: self.last.is_some() };
         self.last = Some((now, reported));

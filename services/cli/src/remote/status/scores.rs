@@ -12,7 +12,7 @@ use crate::screen::{render_table, table, visible};
 /// A row of the table.
 struct Figure {
     name: &'static str,
-    /// Formats the value; None if it is undefined, or if the gateway is too old to report it.
+    /// Formats the value; None if it is undefined.
     format: fn(&ScoreSpread) -> Option<String>,
 }
 

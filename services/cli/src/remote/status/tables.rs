@@ -118,7 +118,7 @@ fn waiting_table(status: &GetStatusResponse) -> Option<Table> {
     (table.row_count() > 0).then_some(table)
 }
 
-/// Lists the reasons why calls wait. Sleep has a line of its own, which older gateways get too.
+/// Lists the reasons why calls wait. Sleep has a line of its own.
 fn reasons_table(status: &GetStatusResponse) -> Option<Table> {
     let mut table = table(&["MODEL", "TENANT", "CALLS WAIT BECAUSE"], &[]);
     for wait in status.waits.iter().filter(|wait| wait.reason() != WaitReason::Asleep) {
@@ -131,11 +131,9 @@ fn reasons_table(status: &GetStatusResponse) -> Option<Table> {
 /// Says what is wrong with a replica; empty if nothing is.
 fn remarks(replica: &ReplicaStatus) -> String {
     let mut remarks = vec![replica.reason.clone()];
-    if let Some(error) = replica.known_answer_error {
-        // an older gateway sends no verdict
-        let verdict =
-            replica.known_answers.as_ref().map(|result| format!(" ({}: {})", result.origin, result.verdict().word()));
-        remarks.push(format!("error on known answers: {error:.3}{}", verdict.unwrap_or_default()));
+    if let Some(result) = &replica.known_answers {
+        let verdict = result.verdict().word();
+        remarks.push(format!("error on known answers: {:.3} ({}: {verdict})", result.error, result.origin));
     }
     remarks.extend(replica.slowdown.map(|factor| format!("{factor} times slower than others")));
     remarks.extend(replica.duplicates.iter().map(|address| format!("{address} has the same name")));
@@ -158,7 +156,6 @@ fn ranks(replica: &ReplicaStatus) -> String {
     let ReplicaStatus { ranks, world_size, .. } = replica;
     let count = format!("{}/{world_size}", ranks.len());
     match ranks.as_slice() {
-        // an older gateway sends no kind
         [] if replica.kind() != ReplicaKind::Shards => "-".to_owned(),
         [] => count,
         [first, rest @ ..] if rest.iter().all(|rank| rank.progress == first.progress) => {

@@ -56,14 +56,15 @@ def test_an_empty_answer_has_the_fallback_as_its_score(assay: Assay, missing: An
     assert empty.score == empty.substitute == (answer.score if missing == "lowest" else missing)
 
 
-def test_empty_tags_keep_their_score_only_for_older_clients(assay: Assay) -> None:
+def test_a_client_that_would_pay_for_an_empty_answer_is_refused(assay: Assay) -> None:
     responses = ["<answer></answer>", ""]
     assert RewardFunction(assay.url, missing=-50)(prompts=["p", "p"], completions=responses) == [-50, -50]
 
     body = {"items": [{"prompt": "p", "responses": responses}], "options": {"missing": 0}}
-    tags, empty = httpx2.post(f"{assay.url}/assay/v1/score", json=body, trust_env=False).json()["items"][0]["results"]
-    assert (tags["status"], tags.get("substitute"), tags["unread"]) == ("ok", None, ["no_answer"])
-    assert empty["status"] == "invalid"
+    with httpx2.Client(base_url=assay.url, headers={"x-assay-timeout": "60"}, trust_env=False) as http:
+        assert "the Python client is too old" in http.post("/assay/v1/score", json=body).text
+        answer = http.post("/assay/v1/score", json=body, headers={"user-agent": "curl"}).json()
+    assert [result["score"] for result in answer["items"][0]["results"]] == [0, 0]
 
 
 def test_a_run_counts_an_empty_answer_as_a_fallback(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:

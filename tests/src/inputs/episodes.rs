@@ -381,7 +381,7 @@ fn the_lowest_score_of_a_row_includes_its_episodes() {
 }
 
 #[test]
-fn giving_up_has_the_fallback_as_its_score_except_for_the_placeholder_of_reward_functions() {
+fn giving_up_has_the_fallback_as_its_score() {
     let work = Workdir::with_rows([]);
     let server = work.serve("model");
     let score = |query: &str, options: Value| {
@@ -395,7 +395,7 @@ fn giving_up_has_the_fallback_as_its_score_except_for_the_placeholder_of_reward_
     assert_eq!(score("", json!({"missing": -50}))[0], Some(-50.0));
     assert_eq!(score("", json!({"missing": 0.0}))[0], Some(0.0));
     assert_eq!(score("?missing=0", json!({}))[0], Some(0.0));
-    assert_eq!(score("", json!({"missing": 0}))[0], None);
+    assert_eq!(score("", json!({"missing": 0}))[0], Some(0.0));
     let [empty, other] = score("", json!({"missing": "lowest"}));
     assert_eq!(empty, other);
 

@@ -408,7 +408,7 @@ def _headers(options: Options) -> dict[str, str]:
 def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
     sent = {name: value for name, value in {**gateways.options, **options}.items() if name not in HEADER_OPTIONS}
     if type(sent.get("missing")) is int:
-        sent["missing"] = float(sent["missing"])  # the gateway knows older clients by the integer 0
+        sent["missing"] = float(sent["missing"])  # a gateway of 0.11.0 fails an empty answer under the integer 0
     merged = json.dumps(sent, separators=(",", ":")).encode()
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 

@@ -10,11 +10,6 @@ impl<'a> Rollout<'a> {
         self.last_turn().all(|turn| !turn.has_answer() || turn.has_only_answer_tags()) || self.ends_in_reasoning()
     }
 
-    /// True if the policy's last turn has a call or text after its reasoning, if only empty tags.
-    pub fn ends_with_text(&self) -> bool {
-        self.last_turn().any(PolicyTurn::has_answer) && !self.ends_in_reasoning()
-    }
-
     /// True if it lacks an answer, and deserves the fallback reward.
     ///
     /// | the last turn | it has given up |

@@ -23,9 +23,6 @@ pub(crate) struct CallOptions {
     /// The options of the reward, the call and the gateway together.
     pub(super) merged: RewardOptions,
     pub(crate) missing: MissingReward,
-    /// True if the body's `missing` is the integer 0. Python's reward functions up to 0.8.0 send that in place of their
-    /// fallback reward, and replace only failures. With a score, giving up would earn 0.
-    pub(crate) has_placeholder: bool,
     /// The call waits until the served weights have this generation or a later one.
     pub(super) min_generation: u64,
     /// The run that the options name. It takes the place of the caller's.
@@ -69,7 +66,6 @@ impl ScoringService {
         Ok(CallOptions {
             reward,
             missing,
-            has_placeholder: false,
             merged,
             min_generation: request.min_generation.unwrap_or_default(),
             run: request.run.as_deref().and_then(RunName::new),

@@ -104,8 +104,6 @@ fn discard_empty_answers(
                 continue;
             }
             let is_discarded = match content.whole_episode(conversation, format) {
-                // some of these clients raise at a failure, and all have had a score for empty tags
-                Some(rollout) if options.has_placeholder && rollout.ends_with_text() => false,
                 Some(rollout) if has_substitute => rollout.has_given_up(drops_reasoning),
                 Some(rollout) => rollout.is_empty_after_reasoning(drops_reasoning),
                 None => drops_reasoning,

@@ -49,7 +49,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # tests run the Python clients of earlier releases
+          fetch-depth: 0 # tests run the Python client of the last release
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

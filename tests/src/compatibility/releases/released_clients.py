@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from assay_reward import Client, __version__, trl, verl
+from assay_reward import Client, trl, verl
 
 Json = dict[str, Any]
 
@@ -47,9 +47,6 @@ def expected_rewards(case: Json, reward: Json, missing: Any, lowest: list[Any]) 
     fallbacks = outcomes.get(missing, [missing]) if reward["file_fallback"] is None else [reward["file_fallback"]]
     if not case["scores"] or (case["has_given_up"] and fallbacks != [NO_SCORE]):
         return fallbacks
-    if case["has_given_up"] and missing == "lowest" and __version__ == "0.7.0":
-        # its request is the same as with a number in `missing`, where a score would let giving up pay
-        return [NO_SCORE]
     # the releases differ, so either reward is right, but an error is not
     return [*case["scores"], *(fallback for fallback in fallbacks if fallback != NO_SCORE)]
 

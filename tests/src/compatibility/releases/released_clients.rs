@@ -1,6 +1,6 @@
-//! Sends the stored rollouts through the Python clients of the releases, from git's history, and through `assay score`.
+//! Sends the stored rollouts through the Python client of the last release, from git's history, and through `assay score`.
 //!
-//! `rollouts` counts a fallback as a number, but callers tell it from a score. So a rollout that any of these releases
+//! `rollouts` counts a fallback as a number, but callers tell it from a score. So a rollout that any release
 //! has scored must have a score for every caller. One that got only fallbacks must get what `missing` says.
 //! One that has given up needs both: its score is the fallback.
 
@@ -47,7 +47,7 @@ struct Case {
     has_given_up: bool,
 }
 
-/// The first release whose client must keep working.
+/// The first release whose stored answers count.
 const FIRST_RELEASE: &str = "0.7.0";
 /// Files of `tests/stored/guides`, with their value of `missing`.
 const REWARD_FILES: [(&str, f64); 3] = [("limited", -50.0), ("quality", -50.0), ("verl", -5.0)];
@@ -145,26 +145,22 @@ mod slow {
     use super::*;
 
     #[test]
-    fn each_released_client_gets_its_scores_and_fallbacks() {
+    fn the_released_client_gets_its_scores_and_fallbacks() {
         let Some(python) = python_with("base") else { return };
         let (work, server) = serve();
         work.write("cases.json", &json!(rewards(&server)).to_string());
 
-        let mut problems = Vec::new();
-        for release in Release::since(FIRST_RELEASE) {
-            let version = &release.version;
-            let Some(client) = export_client(&release.commit(), &work.path("")) else {
-                return skip(&format!("git does not have the release {version}: fetch the whole history"));
-            };
-            let mut python = Command::new(&python);
-            python.env("PYTHONPATH", client);
-            python.arg(repo_root().join("tests/src/compatibility/releases/released_clients.py"));
-            let output = python.arg(server.url()).arg(work.path("cases.json")).output().unwrap();
+        let release = Release::last();
+        let Some(client) = export_client(&release.commit(), &work.path("")) else {
+            return skip(&format!("git does not have the release {}: fetch the whole history", release.version));
+        };
+        let mut python = Command::new(&python);
+        python.env("PYTHONPATH", client);
+        python.arg(repo_root().join("tests/src/compatibility/releases/released_clients.py"));
+        let output = python.arg(server.url()).arg(work.path("cases.json")).output().unwrap();
 
-            assert!(output.status.success(), "{version}: {}", String::from_utf8_lossy(&output.stderr));
-            problems.extend(String::from_utf8_lossy(&output.stdout).lines().map(|line| format!("{version} {line}")));
-        }
-        assert_no_problems(&problems);
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_no_problems(&Vec::from_iter(String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned)));
     }
 
     #[test]

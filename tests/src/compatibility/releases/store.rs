@@ -44,6 +44,10 @@ impl Release {
         releases.split_off(releases.iter().position(|release| release.version == version).unwrap())
     }
 
+    pub(super) fn last() -> Self {
+        Self::all().pop().unwrap()
+    }
+
     /// Returns the release that the tested program is, if its answers are to be written instead of compared.
     #[expect(clippy::disallowed_methods, reason = "tests/stored/add-release.sh sets this variable")]
     pub(super) fn to_commit() -> Option<Self> {

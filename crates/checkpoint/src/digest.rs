@@ -28,7 +28,7 @@ const PIECES_PER_TENSOR: u64 = 8;
 pub enum Coverage<'a> {
     /// Every byte.
     Full(&'a FileHasher),
-    /// The headers, and 32 KiB of each large tensor. It recognizes copies, and what older releases have stored.
+    /// The headers, and 32 KiB of each large tensor. It recognizes copies, and the digests that 0.3.0 has stored.
     Sampled,
 }
 

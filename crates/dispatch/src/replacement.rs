@@ -27,7 +27,7 @@ pub struct ReplacementState {
 /// The progress of a replica's check of a version's files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum FileCheck {
-    /// It has not begun. Older replicas never do.
+    /// It has not begun.
     #[default]
     Silent,
     /// The replica reads the files.

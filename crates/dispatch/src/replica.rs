@@ -172,7 +172,7 @@ pub struct Welcome {
     pub has_long_steps: bool,
     /// Size of the vocabulary. Token ids are below this.
     pub vocab: u32,
-    /// The fingerprints of the scores of its model and adapters. Older leaders do not send them.
+    /// The fingerprints of the scores of its model and adapters.
     pub fingerprints: Fingerprints,
 }
 

@@ -37,7 +37,7 @@ pub fn is_edited(record: &ModelRecord, configured: &WeightsContent) -> bool {
     let Some(promoted) = record.promoted else { return false };
     let mut earlier = Vec::from_iter(&record.configured_at_promotion);
     if earlier.is_empty() {
-        // an older release has promoted, and the contents are in the order in which replicas have opened them
+        // a stored promotion of 0.8.0 names no weights, and the contents are in the order in which replicas have opened them
         let before_load = record.contents.iter().take_while(|content| content.generation != promoted);
         earlier.extend(before_load.filter(|content| content.settings.is_some()));
     }

@@ -22,7 +22,7 @@ pub struct Piece {
     pub is_for_served: bool,
     /// The name of the adapter to compute with; empty for the model itself.
     pub adapter: Arc<str>,
-    /// The tenant whose cached prefixes it may use. Older gateways name none, and then nothing is cached.
+    /// The tenant whose cached prefixes it may use. Without one, nothing is cached.
     pub tenant: Option<Arc<str>>,
     /// Time after which nobody needs the results, on the clock of the process that holds the piece.
     pub deadline: Duration,

@@ -12,7 +12,7 @@ const PARTS: u64 = 16;
 impl Weight {
     /// The weight of a tenant by default.
     pub const ONE: Self = Self(1);
-    /// The weight of checks: a sixteenth. It is sent as 0, which older replicas read as 1.
+    /// The weight of checks: a sixteenth. It is sent as 0.
     pub const SMALL: Self = Self(0);
 
     /// Reads the number in a [`Demand`](crate::Demand).

@@ -1,4 +1,4 @@
-//! Reads the parts from the identities of release 0.6.0, whose files and gateways have them only as formulas.
+//! Reads the parts from the identities in files of release 0.6.0, which have them only as formulas.
 
 use crate::parts::{LengthPenalty, RewardPart, ScoreSource};
 use crate::resolved::{PartModel, ResolvedPart};

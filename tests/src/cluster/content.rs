@@ -208,7 +208,6 @@ async fn a_rolling_restart_keeps_promoted_weights_and_their_digest() {
         restart(&mut cluster.replicas[replica][0]);
         wait_for_version(&cluster, 2, is_complete).await;
         wait_for_version(&cluster, 1, is_complete).await;
-        // an older gateway drops the digests when it writes the record
         succeed(&cluster, "promote 2").await;
         if let Some(load) = load {
             assert_scores(load, &[2]).await;

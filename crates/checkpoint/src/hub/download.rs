@@ -1,6 +1,6 @@
 //! Downloads the files of one commit into the cache. A download that was interrupted is resumed.
 //!
-//! A download holds two locks: that of Python's huggingface_hub, and that of older releases and the crate hf-hub 0.5.
+//! A download holds two locks: that of Python's huggingface_hub, and that of the crate hf-hub 0.5.
 //! So it can run beside both. It does not rely on them: see `partial.rs`.
 
 use std::cell::RefCell;

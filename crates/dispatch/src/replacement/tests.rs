@@ -57,7 +57,7 @@ fn no_replica_changes_until_all_have_checked_the_files() {
     assert_eq!(step("po", SETTLE_TIME), wait);
     assert_eq!(step("", SETTLE_TIME), wait);
     assert_eq!(step("pp", SETTLE_TIME), None);
-    assert_eq!(step("po", SILENCE_TIMEOUT), None, "older replicas do not check");
+    assert_eq!(step("po", SILENCE_TIMEOUT), None, "a silent replica does not hold the others up");
     assert_eq!(step("p!", Duration::ZERO), Some(ReplacementStep::GiveUp("b: no such folder".to_owned())));
     assert!(matches!(step("pr", STALL_TIMEOUT), Some(ReplacementStep::GiveUp(_))));
 }

@@ -70,7 +70,7 @@ fn a_replacement_needs_several_replicas_and_blocks_promotion() {
 }
 
 #[test]
-fn a_replacement_that_an_older_gateway_has_stored_is_continued() {
+fn a_replacement_that_an_earlier_release_has_stored_is_continued() {
     let stored = b"\x0a\x01m\x12\x08\x08\x02\x12\x04/new\x18\x01\x3a\x0f\x08\x05\x12\x03ops\x1a\x06load 2\x40\x02\
         \x4a\x07\x08\x02\x10\x01\x1a\x01a";
     let mut record = ModelRecord::decode(&stored[..]).unwrap();

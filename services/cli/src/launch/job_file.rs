@@ -81,7 +81,7 @@ impl JobFile {
     pub(super) fn write_keys(&self, folder: &JobFolder) -> Result<PathBuf> {
         let path = folder.create(KEYS_FILE, &self.key_file)?;
 
-        // Older releases gave both keys one tenant.
+        // Version 1 of a job's folder gives both keys one tenant.
         let shared = table_start("local", "job");
         if self.key_file.contains(&shared) {
             let text = runtime::config::read(&path)?;

@@ -15,7 +15,7 @@ use super::folder::JobFolder;
 #[derive(Clone, Deserialize, Serialize)]
 pub(super) struct NodeRecord {
     pub(super) name: String,
-    /// Tells the node from earlier ones with its name. Older releases have none.
+    /// Tells the node from earlier ones with its name. Version 1 of a job's folder lacks it.
     pub(super) process: Option<u64>,
     pub(super) gateway: SocketAddr,
     pub(super) replicas: usize,

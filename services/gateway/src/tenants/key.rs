@@ -114,8 +114,8 @@ impl KeyId {
         &self.0
     }
 
-    /// Returns the id under which an earlier secret of this key is stored until it expires. The previous release reads
-    /// only one replaced secret of a key, and rejects a file with more.
+    /// Returns the id under which an earlier secret of this key is stored until it expires. The format of keys has room
+    /// for only one replaced secret of a key.
     ///
     /// # Errors
     /// If the id is too long.

@@ -50,7 +50,7 @@ pub struct HostOptions {
 pub struct SourceDigests {
     /// The digest of every byte.
     pub full: String,
-    /// The digest that older releases give them.
+    /// Their sampled digest, which records of 0.3.0 have.
     pub sampled: String,
 }
 

@@ -62,7 +62,7 @@ impl Findings {
                 self.add(Finding::Truncated, place);
             }
             if line.substitutes.get(index).is_some_and(Option::is_some) {
-                // older gateways name no reason
+                // lines that 0.7.0 has stored name no reason
                 let reason = line.substitute_reasons.get(index).and_then(Option::as_ref);
                 self.add(Finding::Fallback(reason.map_or(status.as_str(), AsRef::as_ref).to_owned()), place);
             } else if self.fallback.is_some() && line.scores.get(index) == Some(&None) {

@@ -33,7 +33,7 @@ pub struct ScoreHeader {
     /// The readers that have written into the file.
     #[serde(flatten)]
     pub readers: Readers,
-    /// The identity of the reward. Older releases and gateways give none.
+    /// The identity of the reward. Headers that were stored before 0.6.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reward: Option<RewardIdentity>,
 }

@@ -58,7 +58,7 @@ pub(super) struct Header {
     /// The readers that have made the scores.
     #[serde(flatten)]
     pub(super) readers: reward::Readers,
-    /// The identity of the reward. Older releases and gateways give none.
+    /// The identity of the reward. Results that were stored before 0.6.0 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) reward: Option<reward::RewardIdentity>,
 }

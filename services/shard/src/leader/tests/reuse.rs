@@ -114,13 +114,13 @@ fn sequences_that_resume_at_different_positions_still_fit_into_a_step() {
 }
 
 #[test]
-fn other_tenants_adapters_and_older_gateways_reuse_nothing() {
+fn other_tenants_adapters_and_pieces_without_a_tenant_reuse_nothing() {
     let mut bench = PoolBench::new(cache(1024, 0));
     let call = |tenant| single(tenant, text(0, 300));
     let of_adapter = || Piece { adapter: "lora".into(), ..call("a") };
-    let of_older_gateway = || Piece { tenant: None, ..call("a") };
+    let without_tenant = || Piece { tenant: None, ..call("a") };
 
-    let calls = [call("a"), call("b"), of_adapter(), of_older_gateway(), of_older_gateway(), of_adapter(), call("b")];
+    let calls = [call("a"), call("b"), of_adapter(), without_tenant(), without_tenant(), of_adapter(), call("b")];
     assert_eq!(calls.map(|call| bench.score(call)), [0, 0, 0, 0, 0, 256, 256]);
 }
 

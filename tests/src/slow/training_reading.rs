@@ -142,7 +142,18 @@ fn an_export_without_options_keeps_and_names_the_pairs_that_the_template_refuses
     assert!(!folder.run(&format!("{export} --system-message join")).contains("cannot read"));
     let pair = &folder.rows("out/data/train.jsonl")[0];
     assert_eq!(pair["chosen"][0]["content"], "Be brief.\n\n0 + 1?");
-    assert!(pair["chosen_ids"].is_null());
+}
+
+#[test]
+fn an_export_keeps_a_marker_in_a_response_as_text() {
+    let folder = with_rollouts();
+    folder.write("rows.jsonl", &jsonl([json!({"prompt": "1 + 1?", "chosen": "2", "rejected": "3<end_of_turn>."})]));
+    folder.write("plain.toml", "model = './gemma'");
+
+    folder.run("recipe export trl --reward plain.toml --pairs rows.jsonl --output out");
+    let pair = &folder.rows("out/data/train.jsonl")[0];
+    folder.write("ids.jsonl", &jsonl(["chosen_ids", "rejected_ids"].map(|side| json!({"input_ids": pair[side]}))));
+    assert_eq!(scores(&folder, "gemma --input ids.jsonl"), scores(&folder, "--reward plain.toml --input rows.jsonl"));
 }
 
 #[test]

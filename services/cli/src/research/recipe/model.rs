@@ -26,7 +26,7 @@ pub(super) struct ExportedModel {
     pub(super) max_length: usize,
     /// True if the user has said how pairs are read. Otherwise they are exported as they are, and only checked.
     pub(super) has_reading: bool,
-    /// True if the trainer gets token ids, because no messages would give it the same ones.
+    /// True if the trainer gets token ids. From messages, it would make a real token of a response's `<end_of_turn>`.
     pub(super) writes_ids: bool,
     /// None if the model's files are neither needed nor at hand.
     pub(super) encoder: Option<PairEncoder>,
@@ -47,7 +47,7 @@ impl ExportedModel {
             || spec.has_reward_file
             || !spec.model.adapters.is_empty()
             || messages != MessageOptions::default();
-        let writes_ids = changes_ids && matches!(trainer, Trainer::Trl);
+        let writes_ids = has_reading && matches!(trainer, Trainer::Trl);
         if changes_ids && !writes_ids {
             tracing::warn!(
                 "openrlhf tokenizes the pairs itself, and ignores truncation, strict_special_tokens, chat_template, \

@@ -112,6 +112,9 @@ bench: ## measure speed beside transformers, ONNX Runtime and llama.cpp
 bench-batches: ## measure how far scores move between batches in transformers, vLLM and Assay; needs 9 GB
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); tests/benches/scripts/bench-batches.sh "$$binary"
 
+bench-engines: ## measure the time that a gateway adds to an RL step in vLLM; needs 9 GB
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); tests/benches/scripts/bench-engines.sh "$$binary"
+
 bench-instructions: ## count instructions with callgrind, beside the last release; BEFORE is another revision, or a program's path; ONLY selects of f32, int16-full, encoder and gateway
 	@tests/benches/scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
 

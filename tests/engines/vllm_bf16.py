@@ -27,8 +27,6 @@ MIN_ACCEPTED = 97
 MAX_WARNED = 10
 WRONG_FILES = 10
 LOAD_SECONDS = 300
-ROUNDS = 7
-MAX_OVERHEAD = 1.05
 
 
 def write(name: str, rows: list[Any]) -> None:
@@ -60,29 +58,6 @@ def time_gateway(url: str) -> float:
     answer = fetch(f"{url}/assay/v1/score?timeout=900", {"items": new_groups(4)})
     assert all(result["status"] == "ok" for item in answer["items"] for result in item["results"]), answer
     return time.perf_counter() - start
-
-
-def time_vllm() -> float:
-    start = time.perf_counter()
-    pairs = [(group["prompt"], response) for group in new_groups(4) for response in group["responses"]]
-    classify(tokenize([[{"role": "user", "content": a}, {"role": "assistant", "content": b}] for a, b in pairs]))
-    return time.perf_counter() - start
-
-
-def measure_overhead() -> float:
-    rounds = []
-    for _ in range(ROUNDS):
-        # the periodic checks must not slow the run without a gateway
-        with serve("--reward", "vllm.toml") as url:
-            before = computed_tokens()
-            seconds = time_gateway(url)
-            tokens = computed_tokens() - before
-        classify([1, 2])
-        rounds.append((seconds, time_vllm()))
-        print(f"{seconds:.1f} s for {tokens:.0f} tokens through the gateway, {rounds[-1][1]:.1f} s without", flush=True)
-    gateway, alone = map(statistics.median, zip(*rounds, strict=True))
-    print(f"an RL step takes {gateway:.2f} s through the gateway and {alone:.2f} s without: {gateway / alone:.3f}")
-    return float(gateway / alone)
 
 
 def computed_tokens() -> float:
@@ -166,15 +141,12 @@ def check_wrong_engines() -> None:
 def main() -> None:
     with guide.in_new_folder():
         check_guide()
-        overhead = measure_overhead()
         with serve("--reward", "vllm.toml") as url:
             check_salt(url)
             check_load(url)
         check_honest("idle", 1)
         check_honest("busy", 16)
         check_wrong_engines()
-    # this comes last, because a busy machine can fail it
-    assert overhead <= MAX_OVERHEAD, overhead
 
 
 if __name__ == "__main__":

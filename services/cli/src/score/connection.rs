@@ -18,7 +18,7 @@ use super::hints::{explain_client_error, explain_job_error};
 use super::local_cluster::{LocalCluster, LocalPlan};
 use crate::args::{GenerationArg, LimitArgs, ScoringArgs};
 use crate::connection::TOO_LONG_HINT;
-use crate::settings::ServedSettings;
+use crate::settings::{ModelChoices, ServedSettings};
 
 /// Timeout of the request that checks `--step-token`.
 const STEP_TOKEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,8 +74,9 @@ impl ConnectionPlan {
             );
             ensure!(
                 args.spec().readout == assembly::ReadoutSpec::default(),
-                "--reward-head, --score-label, --encoder-input and --bos cannot be used with --endpoint: set them where \
-                 the model is served"
+                "the choices of a model ({}) cannot be used with --endpoint: set them where the model is served",
+                Vec::from_iter(ModelChoices::ids().iter().map(|id| format!("--{}", id.as_str().replace('_', "-"))))
+                    .join(", ")
             );
             PlannedSource::Remote(args.remote.gateways().endpoints()?)
         } else {

@@ -23,7 +23,7 @@ import httpx2
 from .credentials import authorization_of, without_key
 from .exchange import Gateways, Send, log
 from .groups import find_models
-from .queue_progress import PROGRESS_FIELD, QueueProgress
+from .queue_progress import QueueProgress
 from .sockets import OpenSockets
 
 PROBE_INTERVAL = 2.0  # seconds
@@ -124,7 +124,7 @@ class Watchdog:
         """Asks the gateway for its state, and tells the backlogs of their progress."""
         asked_at = time.monotonic()
         state = self._probe(self._url, min(PROBE_TIMEOUT, max(self._seconds_left(), self._interval)))
-        if any(PROGRESS_FIELD in model for model in state.models):
+        if state.models:
             self._last_report = asked_at
         with self._lock:
             for progress in self._followed:

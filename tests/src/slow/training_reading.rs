@@ -150,7 +150,10 @@ fn an_export_keeps_a_marker_in_a_response_as_text() {
     folder.write("rows.jsonl", &jsonl([json!({"prompt": "1 + 1?", "chosen": "2", "rejected": "3<end_of_turn>."})]));
     folder.write("plain.toml", "model = './gemma'");
 
-    folder.run("recipe export trl --reward plain.toml --pairs rows.jsonl --output out");
+    let warning = "rows.jsonl:1: a response has a marker";
+    folder.check("recipe export trl gemma --pairs rows.jsonl --output out", 0, warning);
+    folder.check("recipe export openrlhf --reward plain.toml --pairs rows.jsonl --output out", 0, warning);
+    assert!(!folder.run("recipe export trl --reward plain.toml --pairs rows.jsonl --output out").contains(warning));
     let pair = &folder.rows("out/data/train.jsonl")[0];
     folder.write("ids.jsonl", &jsonl(["chosen_ids", "rejected_ids"].map(|side| json!({"input_ids": pair[side]}))));
     assert_eq!(scores(&folder, "gemma --input ids.jsonl"), scores(&folder, "--reward plain.toml --input rows.jsonl"));

@@ -31,6 +31,11 @@ impl Encoder {
         tokens.map(|(_, token)| token.as_str()).collect()
     }
 
+    /// Returns true if an input has such a token, and so gets other ids than in transformers. False in strict mode.
+    pub fn has_forged_token(&self, input: &Input, options: &Options) -> bool {
+        matches!(self.mark_forged_tokens(input, options).input, Cow::Owned(_))
+    }
+
     /// Marks those tokens, unless strict mode will mark all.
     pub(super) fn mark_forged_tokens<'a>(&self, input: &'a Input, options: &Options) -> MarkedInput<'a> {
         let is_strict = (options.messages.is_strict() || self.is_always_strict) && input.has_messages();

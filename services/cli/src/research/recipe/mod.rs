@@ -16,6 +16,7 @@ mod trl;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Once;
 
 use anyhow::{Context as _, Result, ensure};
 use conversation::Message;
@@ -31,6 +32,8 @@ use crate::{screen, sources};
 
 /// The file that lists the rows that could not be used.
 const BAD_ROWS_FILE: &str = "left-out.json";
+const MARKER_WARNING: &str = "a response has a marker of the model's turns, which the trainer reads as a real token and \
+    a server as text: remove such pairs, or export for trl with --reward";
 
 /// Runs the command.
 pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
@@ -70,8 +73,12 @@ fn write_pairs(args: &Export, model: &ExportedModel, pair_files: &[PathBuf], pat
     let mut writer = Writer::create(path)?;
     let mut pair_count = 0;
     let mut refused = BadRows::default();
+    let marker_warning = Once::new();
 
     let export = |row: &Row, pair: &Comparison| {
+        if model.passes_marker(pair) {
+            marker_warning.call_once(|| tracing::warn!("{}", row.error(MARKER_WARNING)));
+        }
         let mut json = pair_json(args, model, row, pair)?;
         match model.encoder.as_ref().map(|encoder| encoder.encode(row, pair)) {
             Some(Ok([chosen, rejected])) if model.writes_ids => {

@@ -128,6 +128,12 @@ impl ExportedModel {
         Ok(())
     }
 
+    /// Returns true if the trainer would make a real token of a marker in a response.
+    pub(super) fn passes_marker(&self, pair: &Comparison) -> bool {
+        let Some(PairEncoder { encoder, options, .. }) = &self.encoder else { return false };
+        !self.writes_ids && pair.inputs().iter().any(|input| encoder.has_forged_token(input, options))
+    }
+
     /// Returns the chosen and the rejected conversation.
     pub(super) fn conversations(&self, row: &Row, pair: &Comparison) -> Result<Vec<Input>, BadRow> {
         let mut conversations = Vec::new();

@@ -115,6 +115,9 @@ bench-batches: ## measure how far scores move between batches in transformers, v
 bench-engines: ## measure the time that a gateway adds to an RL step in vLLM; needs 9 GB
 	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); tests/benches/scripts/bench-engines.sh "$$binary"
 
+bench-policies: ## compare the cost of reading a policy's template with that of a built-in format; needs 7 GB
+	@binary=$$(scripts/stage.sh build $(RELEASE_BINARY)); clients/python/tests/policies/run.sh "$$binary" bench_speed.py
+
 bench-instructions: ## count instructions with callgrind, beside the last release; BEFORE is another revision, or a program's path; ONLY selects of f32, int16-full, encoder and gateway
 	@tests/benches/scripts/bench-instructions.sh "$${BEFORE:-$(RELEASED)}" $(ONLY)
 

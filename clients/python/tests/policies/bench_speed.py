@@ -1,6 +1,6 @@
 """Compares the gateway's processor time under two formats, and with that of the program in `ASSAY_BEFORE`.
 
-All scores but the first come from the cache, so the model takes no time.
+All scores but the first come from the cache, so the model takes no time. `make bench-policies` runs this.
 """
 
 from __future__ import annotations

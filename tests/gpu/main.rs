@@ -2,6 +2,7 @@
 //!
 //!     gpu device  --device cuda:0
 //!     gpu kernels --device cuda:0 [--only A,B] [--config config.json --step-tokens N]
+//!     gpu ptx     --device cuda:0
 //!     gpu algorithms --device cuda:0 --config config.json --step-tokens N
 //!     gpu golden  --device cuda:0 --golden DIR [--checkpoints A,B] [--rows N]
 //!     gpu bits    --device cuda:0 --golden DIR [--checkpoints A,B] [--rows N] --config config.json --step-tokens N [--sweep N]
@@ -56,6 +57,7 @@ fn run() -> Result<()> {
     match args.command() {
         "device" => report::line(&trial::describe(args.device()?)?),
         "kernels" => kernels(&args),
+        "ptx" => report_checks(trial::check_portable_ptx(args.device()?)?),
         "algorithms" => algorithms(&args),
         "golden" => golden::one_rank(&args),
         "bits" => bits::run(&args),

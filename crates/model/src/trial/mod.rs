@@ -24,6 +24,8 @@ pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, 
 pub use self::roofline::OperationCost;
 use self::timed_device::{HostTimestamps, OperationKind, TimedDevice, TimedOperation, TimedSpan};
 use crate::compute::{Compute, Device};
+#[cfg(feature = "cuda")]
+use crate::device::KernelSet;
 pub use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::checks;
 pub use crate::device::checks::Check;
@@ -181,6 +183,28 @@ pub fn check_kernels(device: Device, only: &[&str]) -> Result<Vec<Check>> {
         results.extend(checks::run(&open_without_steps(device, dtype)?, only)?);
     }
     Ok(results)
+}
+
+/// Does the same with the PTX that drivers for CUDA 12 get: that for Ampere and later GPUs, and that for Turing.
+///
+/// # Errors
+/// If the device is no GPU with bf16, or fails.
+pub fn check_portable_ptx(device: Device) -> Result<Vec<Check>> {
+    match device {
+        #[cfg(feature = "cuda")]
+        Device::Cuda(ordinal) => {
+            let mut results = Vec::new();
+            for kernel_set in [KernelSet::Full, KernelSet::Turing] {
+                for &dtype in kernel_set.dtypes() {
+                    let compute = Compute { device, dtype, step_tokens: 0, ..Compute::default() };
+                    let gpu = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?.with_portable_ptx(kernel_set)?;
+                    results.extend(checks::run(&gpu, &[])?);
+                }
+            }
+            Ok(results)
+        }
+        _ => Err(unsupported(device)),
+    }
 }
 
 /// Returns the first `count` random weights of the tensor `name`, generated on the device.

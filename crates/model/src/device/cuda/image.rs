@@ -34,17 +34,21 @@ const JIT_COMPILATION_DISABLED: u32 = 223;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KernelImage {
     driver: CudaVersion,
+    is_portable_ptx: bool,
 }
 
 // === impl KernelImage ===
 
 impl KernelImage {
     pub(super) fn for_driver() -> Result<Self> {
-        Ok(Self { driver: driver_version()? })
+        let driver = driver_version()?;
+        Ok(Self { driver, is_portable_ptx: driver.major < NVCC_VERSION.major })
     }
 
-    fn is_portable_ptx(self) -> bool {
-        self.driver.major < NVCC_VERSION.major
+    /// Returns the form that older drivers get, whichever this machine has.
+    #[cfg(feature = "trial")]
+    pub(super) fn portable_ptx() -> Result<Self> {
+        Ok(Self { driver: driver_version()?, is_portable_ptx: true })
     }
 
     /// Loads the kernels on a GPU.
@@ -54,7 +58,7 @@ impl KernelImage {
             KernelSet::Full => PORTABLE_PTX,
         };
         // an allocation is aligned, unlike a static slice, and PTX must end with a zero byte
-        let image = [if self.is_portable_ptx() { ptx } else { FAT_BINARY }, &[0]].concat();
+        let image = [if self.is_portable_ptx { ptx } else { FAT_BINARY }, &[0]].concat();
         // SAFETY: the build script creates complete images
         unsafe { context.load_module(&image) }.map_err(|error| self.load_error(error))
     }
@@ -83,7 +87,7 @@ impl KernelImage {
 
     /// Returns the form and its compiler, for people.
     pub(super) fn describe(self) -> String {
-        if self.is_portable_ptx() {
+        if self.is_portable_ptx {
             format!("PTX of nvcc {NVCC_VERSION}, which the driver compiles")
         } else {
             format!("machine code of nvcc {NVCC_VERSION} for {ARCHITECTURES}")
@@ -92,6 +96,6 @@ impl KernelImage {
 
     /// Returns the end of the line of numerics. Each driver's compiler may fuse other multiplications and additions.
     pub(super) fn numerics_suffix(self) -> String {
-        if self.is_portable_ptx() { format!(" ptx={}", self.driver) } else { String::new() }
+        if self.is_portable_ptx { format!(" ptx={}", self.driver) } else { String::new() }
     }
 }

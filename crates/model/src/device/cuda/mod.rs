@@ -277,7 +277,7 @@ impl CudaDevice {
         };
 
         let _turn = gpu.context.take_turn();
-        let module = Module::load(&gpu, dtype)?;
+        let module = Module::load(&gpu, KernelImage::for_driver()?, dtype)?;
         let reserved = compute.gpu.nccl_multiprocessors;
         let nccl_multiprocessors = (reserved > 0 && collective_stream.is_some()).then_some(reserved);
         let matmuls = Matmuls::new(&gpu, compute, nccl_multiprocessors)?;
@@ -328,6 +328,14 @@ impl CudaDevice {
         Ok(format!(
             "cuda {name} {dtype} cublaslt={library} matmul={algorithms:08x} kernels={kernels} tp={world_size}{compiler}"
         ))
+    }
+
+    /// Replaces the kernels by the PTX of a set, which the driver compiles.
+    #[cfg(feature = "trial")]
+    pub(crate) fn with_portable_ptx(mut self, kernel_set: KernelSet) -> Result<Self> {
+        self.gpu.kernel_set = kernel_set;
+        self.module = Module::load(&self.gpu, KernelImage::portable_ptx()?, self.dtype)?;
+        Ok(self)
     }
 
     /// Runs [`Matmuls::trials`].
@@ -493,8 +501,8 @@ impl Device for CudaDevice {
 impl Module {
     /// Loads all kernels for `dtype` at once. Loading a kernel later would wait for all running kernels, which may be
     /// waiting for another rank.
-    fn load(gpu: &Gpu, dtype: Dtype) -> Result<Self> {
-        let module = KernelImage::for_driver()?.load(&gpu.context, gpu.kernel_set)?;
+    fn load(gpu: &Gpu, image: KernelImage, dtype: Dtype) -> Result<Self> {
+        let module = image.load(&gpu.context, gpu.kernel_set)?;
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
         kernels::names(gpu.kernel_set, dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
         Ok(loaded)

@@ -82,7 +82,8 @@ pub(crate) struct Usage {
 ///
 /// With --concurrency a fixed number of calls is open at any time. With --rate calls arrive at random times, and the
 /// latency of each counts from its arrival, even if it was sent later. Calls that arrive during the warm-up are not
-/// measured; the others are, even if they finish after the end. Ctrl-C stops early and shows the results so far.
+/// measured; the others are, even if they finish after the end. The throughput counts every score that comes back after
+/// the warm-up. Ctrl-C stops early and shows the results so far.
 ///
 /// The exit status is 1 if a measured conversation has no score, and 2 for a wrong call or if no gateway could be
 /// reached.

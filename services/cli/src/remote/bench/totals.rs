@@ -21,6 +21,15 @@ pub(super) struct FinishedCall {
 /// A histogram of durations, in microseconds.
 pub(super) struct DurationHistogram(Histogram<u64>);
 
+/// The work whose scores have arrived after the warm-up. It includes the calls that were open at its end, because
+/// later calls wait for them.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct FinishedWork {
+    pub(super) conversations: u64,
+    pub(super) input_tokens: u64,
+    pub(super) computed_tokens: u64,
+}
+
 /// The totals of all calls that are due after the warm-up.
 pub(super) struct BenchTotals {
     measure_from: Instant,
@@ -30,8 +39,7 @@ pub(super) struct BenchTotals {
     pub(super) started: u64,
     pub(super) calls: u64,
     pub(super) scored: u64,
-    pub(super) input_tokens: u64,
-    pub(super) computed_tokens: u64,
+    pub(super) work: FinishedWork,
 
     /// Conversations by status; those of a failed call by its gRPC code.
     pub(super) statuses: BTreeMap<String, u64>,
@@ -103,6 +111,18 @@ impl DurationHistogram {
     }
 }
 
+// === impl FinishedWork ===
+
+impl FinishedWork {
+    fn add(&mut self, results: &[v1::Result]) {
+        for result in results.iter().filter(|result| result.score.is_some()) {
+            self.conversations += 1;
+            self.input_tokens += u64::from(result.tokens);
+            self.computed_tokens += u64::from(result.computed_tokens);
+        }
+    }
+}
+
 // === impl BenchTotals ===
 
 impl BenchTotals {
@@ -115,8 +135,7 @@ impl BenchTotals {
             started: 0,
             calls: 0,
             scored: 0,
-            input_tokens: 0,
-            computed_tokens: 0,
+            work: FinishedWork::default(),
             statuses: BTreeMap::new(),
             first_failure: None,
             fingerprints: BTreeSet::new(),
@@ -135,12 +154,17 @@ impl BenchTotals {
 
     /// Adds the result of a call.
     pub(super) fn add(&mut self, call: FinishedCall) {
+        self.last_response = self.last_response.max(call.finished);
+        if call.finished >= self.measure_from
+            && let Ok((results, _)) = &call.result
+        {
+            self.work.add(results);
+        }
         if call.due < self.measure_from {
             return;
         }
 
         self.calls += 1;
-        self.last_response = self.last_response.max(call.finished);
         match call.result {
             Ok((results, timing)) => {
                 self.latency.add(call.finished - call.due);
@@ -164,8 +188,6 @@ impl BenchTotals {
         let status = result.status().word();
         if result.score.is_some() {
             self.scored += 1;
-            self.input_tokens += u64::from(result.tokens);
-            self.computed_tokens += u64::from(result.computed_tokens);
             if !self.fingerprints.contains(&result.fingerprint) {
                 self.fingerprints.insert(result.fingerprint.clone());
             }

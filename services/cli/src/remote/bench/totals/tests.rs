@@ -29,7 +29,7 @@ fn counts_add_up() {
     totals.count_start(measure_from);
 
     assert_eq!((totals.started, totals.calls, totals.scored, totals.unanswered()), (4, 3, 2, 2));
-    assert_eq!((totals.input_tokens, totals.computed_tokens), (20, 8));
+    assert_eq!(totals.work, FinishedWork { conversations: 3, input_tokens: 30, computed_tokens: 12 });
     let count = |status: &str| totals.statuses[status];
     assert_eq!((count("ok"), count("too_long"), count("ResourceExhausted")), (2, 2, 2));
     assert_eq!(totals.seconds(), 5.0);
@@ -39,6 +39,22 @@ fn counts_add_up() {
     assert_near(totals.latency.quantiles().p50, 3.0);
     assert_near(totals.queue.quantiles().max, 0.5);
     assert_near(totals.compute.quantiles().mean, 1.0);
+}
+
+/// A server scores one call a second, and eight calls are open at any time. So each waits longer than the warm-up.
+#[test]
+fn the_throughput_includes_the_backlog_of_the_warm_up() {
+    let start = Instant::now();
+    let at = |millis: u64| start + Duration::from_millis(millis);
+    let mut totals = BenchTotals::new(at(2001), 1).unwrap();
+
+    for second in 1..=20_u64 {
+        let result = Ok((vec![result(v1::Status::Ok)], v1::Timing::default()));
+        totals.add(FinishedCall { due: at(1000 * second.saturating_sub(8)), finished: at(1000 * second), result });
+    }
+
+    assert_eq!((totals.work.conversations, totals.seconds().round()), (18, 18.0));
+    assert_eq!(totals.calls, 10);
 }
 
 #[test]

@@ -81,7 +81,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: git config --global --add safe.directory "$PWD"
       - run: apt-get update && apt-get install --yes --no-install-recommends python3-pip
-      - run: make gpu-trial
+      - run: tests/gpu/archive.sh --release
       - uses: actions/upload-artifact@v6
         with:
           name: packages-gpu-trial

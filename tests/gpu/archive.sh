@@ -2,6 +2,7 @@
 # Make target/gpu-trial.tar.xz with everything that tests/gpu/run.py needs on a machine with a GPU and without Rust.
 #
 #     tests/gpu/archive.sh            on that machine: python3 -m tarfile -e gpu-trial.tar.xz . && gpu-trial/run.py A
+#     tests/gpu/archive.sh --release  for others: with the licenses of the crates
 set -euo pipefail
 
 LIMIT_MIB=60
@@ -16,8 +17,11 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 mkdir -p "$folder/gpu-trial/golden"
 strip -o "$folder/gpu-trial/gpu" "$binary"
-deploy/licenses.py
-cp tests/gpu/*.py LICENSE LICENSE-THIRD-PARTY NOTICE "$folder/gpu-trial/"
+cp tests/gpu/*.py LICENSE NOTICE "$folder/gpu-trial/"
+if [ "${1:-}" = --release ]; then
+    deploy/licenses.py
+    cp LICENSE-THIRD-PARTY "$folder/gpu-trial/"
+fi
 for checkpoint in tests/golden/*/; do
     cp -r "$checkpoint" "$folder/gpu-trial/golden/"
 done

@@ -9,6 +9,7 @@ import os
 import time
 
 import work
+from command import promises as run_c
 
 HASHED = "model.layers.0.mlp.up_proj.weight"
 F32_ERROR = 5e-5
@@ -90,20 +91,27 @@ def judge(record):
     """Judge a record and add its table. Return the states of promises and parts."""
     judge = Judge(record)
     judge.promise("device", "the device can be used", True, "")
-    for about in (kernels, racecheck, memcheck, golden, bits, hashes, rate, comparison, groups, adapters, scores, loads, tp2,
-                  full_step, labels):
+    for about in (kernels, ptx, racecheck, memcheck, golden, bits, hashes, rate, comparison, groups, adapters, scores, loads,
+                  tp2, full_step, labels, command):
         about(judge)
     record["promises"] = [p for p in judge.promises if p["promise"] != "the device can be used" or p["state"] != "pass"]
     record["table"] = table(record)
     return {p["state"] for p in record["promises"]} | {part["state"] for part in record["parts"].values()}
 
 
-def kernels(judge):
-    lines = judge.lines("kernels")
+def checked(judge, part, promise):
+    lines = judge.lines(part)
     wrong = [f"{line['check']}: {line['worst']:.1e} of {line['largest']:.1e}" for line in lines if not line.get("holds")]
     found = "; ".join(wrong) or f"{len(lines)} checks"
-    judge.promise("kernels", "kernels agree with float64 (2e-2 in 16 bits, 8e-3 for attention, 1e-4 for labels, 1e-5 in f32)",
-                  not wrong if lines else None, found)
+    judge.promise(part, promise, not wrong if lines else None, found)
+
+
+def kernels(judge):
+    checked(judge, "kernels", "kernels agree with float64 (2e-2 in 16 bits, 8e-3 for attention, 1e-4 for labels, 1e-5 in f32)")
+
+
+def ptx(judge):
+    checked(judge, "ptx", "the PTX for drivers of CUDA 12 passes the same checks")
 
 
 def sanitized(judge, check, promise, clean):
@@ -269,6 +277,12 @@ def full_step(judge):
                   holds, "; ".join(told))
 
 
+def command(judge):
+    for promise in run_c.promises(run_c.Findings(judge.record["parts"])):
+        add = judge.speed if promise.is_speed else judge.promise
+        add(promise.part, promise.name, promise.holds, promise.found)
+
+
 class Ours:
     """The results of the binary's `speed`, by budget and name. The main budget's come from the first run."""
 
@@ -314,6 +328,7 @@ def table(record):
         out += speed_table(ours, theirs) + share_table(ours) + kernel_table(ours) + other_table(ours, theirs)
     out += algorithm_table(parts.get("algorithms", {}).get("lines", []))
     out += ncu_table(parts.get("ncu", {}).get("lines", []))
+    out += [*run_c.measurements(run_c.Findings(parts)), ""]
     out += [f"{'state':8}promise", "-" * 100]
     out += [f"{p['state']:8}{p['promise']}\n{'':8}{p['found']}" for p in record["promises"]]
     out += ["", f"{'state':8}{'part':20}{'seconds':>8}"]

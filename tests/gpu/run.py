@@ -3,13 +3,14 @@
 
     ./run.py A                     kernels, algorithms, speed of full steps, races, profiles: under 4 minutes
     ./run.py B                     golden, bits, labels, speeds, Hugging Face, loading, ranks: under 8 minutes
-    ./run.py --only bits,load      some parts, of either run
+    ./run.py C                     the command `assay` with whole models, also in a cluster: under 10 minutes
+    ./run.py --only bits,load      some parts, of any run
     ./run.py --table               prints the table of the results so far
-    ./run.py A B --small           tests this script: tiny shapes on the CPU
+    ./run.py A B C --small         tests this script: tiny shapes on the CPU
 
 Needs python3. Comparisons with Hugging Face also need torch and transformers, the search for races compute-sanitizer,
-and profiles ncu. CUDA's libraries are taken from this Python's wheels, or from the folder of --libraries.
-Results are written to --out continuously. Both runs share one file and one table. The exit status is 0 if no promise is
+profiles ncu, and clusters etcd. CUDA's libraries are taken from this Python's wheels, or from the folder of --libraries.
+Results are written to --out continuously. All runs share one file and one table. The exit status is 0 if no promise is
 broken, 1 if one is, and 2 if none is but something was cut.
 """
 import argparse
@@ -27,11 +28,13 @@ import time
 
 import report
 import work
+from command.shapes import SHAPES
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 START = time.monotonic()
-RUNS = {"A": (240, ["kernels", "algorithms", "speed-main", "racecheck", "memcheck", "ncu"]),
-        "B": (480, ["golden", "bits", "labels", "speed", "hugging-face", "load", "tp2", "full-step"])}
+RUNS = {"A": (240, ["kernels", "ptx", "algorithms", "speed-main", "racecheck", "memcheck", "ncu"]),
+        "B": (480, ["golden", "bits", "labels", "speed", "hugging-face", "load", "nccl", "tp2", "full-step"]),
+        "C": (600, ["checkpoints", "ranks", "whole-27b", "whole-8b"])}
 PARTS = [part for _, parts in RUNS.values() for part in parts]
 TP2_SINCE = (2, 30)  # the first NCCL that supports two ranks on one GPU
 SHARED_GPU_SETTINGS = {"NCCL_MULTI_RANK_GPU_ENABLE": "1", "NCCL_MAX_CTAS": "4", "NCCL_NVLS_ENABLE": "0"}
@@ -43,16 +46,20 @@ FULL = dict(
     groups=[(8, 512), (8, 1024), (16, 512)], unsorted=(64, 64, 2048), compared=32, batches=[8, 16, 32],
     latency=[256, 1024], seconds=2.5, bits=dict(num_hidden_layers=3, vocab_size=4096), bits_tokens=8192, golden_rows=[],
     bits_options=[], load=dict(work.GEMMA_27B, num_hidden_layers=6, vocab_size=131072), shards=4,
-    profiled=dict(num_hidden_layers=2, vocab_size=4096), full_step_rounds=20)
+    profiled=dict(num_hidden_layers=2, vocab_size=4096), full_step_rounds=20, serve_seconds=8)
 SMALL = dict(
     shape=work.SMALL, main=96, others=[48], length=24, lengths=[40], groups=[(4, 20)], unsorted=(6, 4, 40), compared=4,
     batches=[2, 4], latency=[16], seconds=0.01, bits={}, bits_tokens=320, golden_rows=["--rows", 5],
     bits_options=["--rows", 1, "--checkpoints", "gemma2-v5", "--sweep", 80], load=work.SMALL, shards=3, profiled={},
-    full_step_rounds=2)
+    full_step_rounds=2, serve_seconds=0.2)
 
 
 class Cut(Exception):
     """The run has to end now, with the results so far."""
+
+
+class Unavailable(Exception):
+    """The machine lacks something that a part needs."""
 
 
 class Run:
@@ -63,7 +70,8 @@ class Run:
         self.host = args.device == "host"
         self.deadline, self.writing = 0.0, threading.RLock()
         self.folder = tempfile.mkdtemp(prefix="gpu-trial-", dir=args.scratch)
-        self.environment = {**os.environ, "LD_LIBRARY_PATH": library_path(args.libraries)}
+        self.environment = {**os.environ, "LD_LIBRARY_PATH": library_path(args.libraries),
+                            "PATH": os.pathsep.join([os.environ["PATH"], args.inputs])}
         self.torch_device = "cpu" if self.host else args.device.split(",")[0]
         self.first_device = args.device.split(",")[0]
         self.warming, self.torch = None, None
@@ -91,12 +99,23 @@ class Run:
         self.call(name, words, seconds, {**self.environment, **(environment or {})})
 
     def hugging_face(self, name, command, seconds, *options):
+        self.with_torch(name, "hugging_face.py", seconds, command, *options)
+
+    def with_torch(self, name, script, seconds, *options):
         if self.left() > 1 and not self.has_torch():
             self.skip(name, "python3 has no torch and transformers: NOTHING IS COMPARED WITH HUGGING FACE HERE")
             return
-        script = os.path.join(HERE, "hugging_face.py")
-        words = [sys.executable, script, command, "--device", self.torch_device, *map(str, options)]
+        words = [sys.executable, os.path.join(HERE, script), "--device", self.torch_device, *map(str, options)]
         self.call(name, words, seconds, dict(os.environ))
+
+    def serve(self, name, seconds, *options, device=None, environment=None):
+        """Runs a part of command/serve.py."""
+        device = "cpu" if self.host else device or self.first_device
+        words = [sys.executable, os.path.join(HERE, "command/serve.py"), "--assay", self.args.assay, "--device", device]
+        self.call(name, [*words, *map(str, options)], seconds, {**self.environment, **(environment or {})})
+
+    def has_etcd(self):
+        return shutil.which("etcd", path=self.environment["PATH"]) is not None
 
     def call(self, name, words, seconds, environment):
         """Runs a part's program. Each line of its output is a finding, and is kept if the program fails or hangs."""
@@ -216,6 +235,12 @@ def library_path(folder):
 def kernels(run):
     shape = run.shape("shape.json")
     run.gpu("kernels", "kernels", 70, "--config", shape, "--step-tokens", run.sizes["main"])
+
+
+def ptx(run):
+    if run.host:
+        return run.skip("ptx", "the CPU runs no PTX")
+    run.gpu("ptx", "ptx", 120)
 
 
 def algorithms(run):
@@ -346,21 +371,35 @@ def load(run):
     shutil.rmtree(folder, ignore_errors=True)
 
 
+def nccl_version(run):
+    version = str(next(iter(run.lines("device")), {}).get("nccl"))
+    if not re.match(r"\d+\.\d+", version):
+        raise Unavailable(version)
+    return version
+
+
+def two_gpus(run):
+    """Return the devices of two ranks and their settings of NCCL. Raise Unavailable if this NCCL cannot run them."""
+    version = nccl_version(run)
+    ordinals = run.args.device if "," in run.args.device else run.args.device + "," + run.args.device.split(":")[-1]
+    if len(set(ordinals.split(":")[-1].split(","))) > 1:
+        return ordinals, None
+    if tuple(map(int, version.split(".")[:2])) < TP2_SINCE:
+        raise Unavailable(f"NCCL {version} takes no two ranks on one GPU, 2.30 does: give its folder with --libraries")
+    return ordinals, SHARED_GPU_SETTINGS
+
+
+def nccl(run):
+    nccl_version(run)
+    run.gpu("nccl", "nccl", 60)
+
+
 def tp2(run):
     options = ["--golden", run.args.golden, *run.sizes["golden_rows"]]
     if run.host:
-        run.skip("nccl", "the CPU has none")
         return run.gpu("tp2", "tp2", 60, *options, device="host,host")
-    nccl = str(next(iter(run.lines("device")), {}).get("nccl"))
-    version = tuple(map(int, re.findall(r"\d+", nccl)[:2])) if re.match(r"\d+\.\d+", nccl) else None
-    if version is None:
-        return [run.skip(name, nccl) for name in ("nccl", "tp2")]
-    run.gpu("nccl", "nccl", 60)
-    ordinals = run.args.device if "," in run.args.device else run.args.device + "," + run.args.device.split(":")[-1]
-    shares_gpu = len(set(ordinals.split(":")[-1].split(","))) == 1
-    if shares_gpu and version < TP2_SINCE:
-        return run.skip("tp2", f"NCCL {nccl} takes no two ranks on one GPU, 2.30 does: give its folder with --libraries")
-    run.gpu("tp2", "tp2", 80, *options, device=ordinals, environment=SHARED_GPU_SETTINGS if shares_gpu else None)
+    devices, settings = two_gpus(run)
+    run.gpu("tp2", "tp2", 80, *options, device=devices, environment=settings)
 
 
 def full_step(run):
@@ -381,21 +420,71 @@ def full_step(run):
     run.gpu("full-step", "full-step", 90, *options, "--nccl-multiprocessors", NCCL_MULTIPROCESSORS, device=devices)
 
 
+# === run C ===
+
+def checkpoints(run):
+    run.serve("checkpoints", 90, "checkpoints", run.args.golden)
+
+
+def ranks(run):
+    if not run.has_etcd():
+        raise Unavailable("there is no etcd")
+    devices, settings = (None, None) if run.host else two_gpus(run)
+    run.serve("ranks", 120, "ranks", os.path.join(run.args.golden, "gemma2-v4"), device=devices, environment=settings)
+
+
+def whole_27b(run):
+    whole(run, "27b")
+
+
+def whole_8b(run):
+    if run.args.small:
+        raise Unavailable("one small model stands for both")
+    whole(run, "8b")
+
+
+def whole(run, name):
+    """Write a model, serve it in both ways, and time the stand-in. A small run without torch serves a golden model."""
+    shape = "tiny" if run.args.small else name
+    pairs = os.path.join(run.args.inputs, "pairs.jsonl")
+    if os.path.exists(pairs) and run.has_torch():
+        folder = os.path.join(run.folder, name)
+        run.with_torch(f"{name}-write", "command/checkpoint.py", 240, shape, run.args.inputs, folder)
+        if run.part(f"{name}-write")["state"] == "done":
+            serve_whole(run, name, shape, folder, "--pairs", pairs)
+        shutil.rmtree(folder, ignore_errors=True)
+        run.with_torch(f"{name}-stand-in", "command/stand_in.py", 120, shape, "--seconds", run.sizes["serve_seconds"] / 2)
+    elif run.args.small:
+        serve_whole(run, name, shape, os.path.join(run.args.golden, "gemma2-v4"))
+    else:
+        raise Unavailable(f"it needs torch, transformers, and the files of inputs.sh in {run.args.inputs}")
+
+
+def serve_whole(run, name, shape, folder, *cluster_options):
+    load = ["--seconds", run.sizes["serve_seconds"], "--lengths", *SHAPES[shape].bench_lengths]
+    run.serve(f"{name}-up", 200, "up", folder, *load)
+    if not run.has_etcd():
+        return run.skip(f"{name}-cluster", "there is no etcd")
+    run.serve(f"{name}-cluster", 150, "cluster", folder, *cluster_options)
+
+
 # === all ===
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("runs", nargs="*", metavar="A|B", help="one run, or both")
+    parser.add_argument("runs", nargs="*", metavar="A|B|C", help="one run, or several")
     parser.add_argument("--small", action="store_true", help="tiny shapes, the CPU as the device")
     parser.add_argument("--device", help="cuda:0; cuda:0,1 names the GPUs for several ranks")
     parser.add_argument("--only", help=f"parts, with commas between: {' '.join(PARTS)}")
     parser.add_argument("--table", action="store_true", help="run nothing, print the table of --out")
     parser.add_argument("--binary", default=os.path.join(HERE, "gpu"))
+    parser.add_argument("--assay", default=os.path.join(HERE, "assay"), help="the command, for run C")
+    parser.add_argument("--inputs", default=os.path.join(HERE, "inputs"), help="the folder that inputs.sh has filled")
     parser.add_argument("--golden", default=os.path.join(HERE, "golden"), help="the golden checkpoints")
     parser.add_argument("--libraries", help="a folder with libraries of CUDA, before those of this Python")
-    parser.add_argument("--scratch", help="where a checkpoint of 8 GB may lie for a moment")
+    parser.add_argument("--scratch", help="where checkpoints may lie for a moment: 8 GB for B, 55 GB for C")
     parser.add_argument("--out", default=os.path.join(HERE, "gpu-trial.json"), help="where findings are kept")
-    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 480 for B, 1800 each with --small")
+    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 480 for B, 600 for C, 1800 each with --small")
     parser.add_argument("--patience", type=float, help="how many times a part's usual limit it may take: 1, or 20 with --small")
     args = parser.parse_args()
     args.device = args.device or ("host" if args.small else "cuda:0")
@@ -406,7 +495,7 @@ def arguments():
     if unknown:
         parser.error(f"neither a run nor a part: {', '.join(unknown)}")
     if not args.parts and not args.table:
-        parser.error("which run, A or B?")
+        parser.error("which run, A, B or C?")
     args.parts = [part for part in PARTS if part in args.parts]
     limits = [seconds for seconds, parts in RUNS.values() if set(parts) & set(args.parts)]
     args.time = args.time or sum(1800 if args.small else limit for limit in limits)
@@ -423,7 +512,7 @@ def try_all(run):
     """Run the parts in order. If one fails, the others still run."""
     for part in run.args.parts:  # so that parts that never start are listed, too
         run.record["parts"][part] = {"state": "cut", "problem": "no time was left for it", "seconds": 0, "lines": []}
-    run.warm(torch="B" in run.args.runs or {"golden", "hugging-face"} & set(run.args.parts))
+    run.warm(torch={"golden", "hugging-face", "whole-27b", "whole-8b"} & set(run.args.parts))
     run.gpu("device", "device", 60)
     if run.part("device")["state"] != "done":
         for part in run.args.parts:
@@ -436,6 +525,8 @@ def try_all(run):
         except Cut:
             run.record["parts"].setdefault(part, named)
             raise
+        except Unavailable as reason:
+            run.skip(part, str(reason))
         except Exception as error:  # the other parts can still run
             run.record["parts"][part] = {**named, "state": "failed", "problem": f"{type(error).__name__}: {error}"}
 

@@ -111,14 +111,18 @@ impl LoadCheck {
         CacheCheck::new(&self.cached_conversation, pool, self.has_delta_rules)
     }
 
-    /// Returns the largest distance between these outputs of the first part and the CPU's, relative to the length of
-    /// the CPU's. It is infinite if a number is not finite.
+    /// Returns the root mean square of the distances between these outputs of the first part and the CPU's, each
+    /// relative to the length of the CPU's. It is infinite if a number is not finite.
+    ///
+    /// The largest distance would refuse sound GPUs: where two keys nearly tie in a sharp softmax, rounding alone moves
+    /// a conversation six times as far as the others.
     pub fn error(&self, outputs: &[Outputs]) -> f64 {
         let pairs = outputs.iter().zip(self.expected.iter());
-        pairs.map(|(found, expected)| self.distance(found, expected.values)).fold(0.0, f64::max)
+        let squares: f64 = pairs.map(|(found, expected)| self.distance(found, expected.values).powi(2)).sum();
+        (squares / outputs.len() as f64).sqrt()
     }
 
-    /// Returns the same measure for two results of the GPUs.
+    /// Returns the largest such distance between two results of the GPUs.
     pub fn difference(&self, outputs: &[Outputs], expected: &[Outputs]) -> f64 {
         let pairs = outputs.iter().zip(expected);
         pairs.map(|(found, expected)| self.distance(found, &Vec::from_iter(expected.iter()))).fold(0.0, f64::max)

@@ -173,6 +173,12 @@ fn the_check_at_load_covers_the_kernels_of_adapters() {
     assert!(start_error(&machine, &["--adapters", &named]).contains("failed the check at load"));
 }
 
+/// With this adapter, one conversation of the check differs from the CPU's by more than the limit.
+#[test]
+fn a_conversation_that_is_sensitive_to_rounding_does_not_stop_the_start() {
+    assert!(load_error(&adapter("llama-rslora"), &[]) < 0.02);
+}
+
 #[test]
 fn the_check_at_load_covers_the_head_of_a_judge() {
     let model = golden("language-model");

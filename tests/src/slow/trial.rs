@@ -10,7 +10,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tests::repo_root;
 
-use crate::support::assay::wait_until;
+use crate::support::assay::{self, wait_until};
 use crate::support::tools::has_python;
 
 /// The stub's response to the command `device`, used by [`StubbedTrial::new`].
@@ -109,6 +109,29 @@ mod full_depth {
         assert_eq!(states(&results, "a language model"), ["pass", "skipped"]);
         assert!(passed >= 10, "only {passed} of {} promises were judged", promises.len());
     }
+}
+
+/// Without the inputs of a whole model, a golden checkpoint takes its place.
+#[test]
+fn run_c_serves_a_model_on_the_cpu() {
+    if !has_python() {
+        return;
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let out = folder.path().join("trial.json");
+    let mut command = script();
+    command.args(["C", "--small", "--binary", env!("CARGO_BIN_EXE_gpu"), "--assay"]).arg(assay::binary());
+    command.arg("--golden").arg(repo_root().join("tests/golden")).arg("--out").arg(&out);
+
+    let output = command.arg("--scratch").arg(folder.path()).output().unwrap();
+    assert!(output.status.success(), "{}", all_output(&output));
+
+    let results: Value = serde_json::from_str(&std::fs::read_to_string(&out).unwrap()).unwrap();
+    assert_eq!(states(&results, "the command scores"), ["pass"]);
+    assert_eq!(states(&results, "two processes"), ["pass"]);
+    // the error, the bits of a server and of a cluster; times mean nothing here
+    assert_eq!(states(&results, "27b:"), ["pass", "pass", "pass", "skipped"]);
 }
 
 /// One part hangs and one fails. Their findings are kept, and the other parts still run.

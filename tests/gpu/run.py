@@ -407,6 +407,7 @@ def full_step(run):
     gpus = next(iter(run.lines("device")), {}).get("gpus", 0)
     ranks = work.math.gcd(run.sizes["shape"]["num_key_value_heads"], 1 << max(gpus.bit_length() - 1, 0))
     named = run.args.device.split(":")[-1].split(",")
+    settings = None
     if run.host:
         devices = "host,host"
     elif len(set(named)) == len(named) > 1:
@@ -414,10 +415,11 @@ def full_step(run):
     elif ranks > 1:
         devices = "cuda:" + ",".join(map(str, range(ranks)))
     else:
-        return run.skip("full-step", "it needs two GPUs")
+        devices, settings = two_gpus(run)
     shape = run.shape("full-step.json", **run.sizes["bits"])
     options = ["--config", shape, "--step-tokens", run.sizes["main"], "--rounds", run.sizes["full_step_rounds"]]
-    run.gpu("full-step", "full-step", 90, *options, "--nccl-multiprocessors", NCCL_MULTIPROCESSORS, device=devices)
+    run.gpu("full-step", "full-step", 90, *options, "--nccl-multiprocessors", NCCL_MULTIPROCESSORS, device=devices,
+            environment=settings)
 
 
 # === run C ===

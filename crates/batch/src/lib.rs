@@ -11,6 +11,7 @@ mod access;
 mod labels;
 mod plan;
 mod reads;
+mod second_rows;
 
 use std::ops::Range;
 use std::sync::Arc;

@@ -95,6 +95,21 @@ proptest! {
     }
 
     #[test]
+    fn second_rows_are_leaves_with_the_paths_of_the_pooled_rows(sequences in sequences()) {
+        let batch = packer(&sequences).pack();
+        let doubled = batch.with_second_rows();
+        prop_assert_eq!(&doubled.tokens[..batch.tokens.len()], &batch.tokens[..]);
+        prop_assert_eq!(doubled.pooled_rows(), Vec::from_iter(batch.tokens.len()..doubled.tokens.len()));
+        prop_assert_eq!(doubled.pooled_rows().len(), batch.pooled_rows().len());
+
+        for (sequence, &end) in sequences.iter().zip(&doubled.ends) {
+            prop_assert_eq!(path(&doubled, end), &sequence[..]);
+            prop_assert_eq!(doubled.segments[end].position, sequence.len() - 1);
+            prop_assert!(doubled.segments.iter().all(|segment| segment.parent != Some(end)));
+        }
+    }
+
+    #[test]
     fn the_cost_is_known_before_the_push(sequences in sequences()) {
         let mut packer = Packer::default();
         for sequence in &sequences {

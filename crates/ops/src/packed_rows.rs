@@ -15,6 +15,8 @@ pub struct PackedRows {
     pub(crate) layout: RowLayout,
     pub(crate) strips: Activations,
     pub(crate) panels: Bf16Rows,
+    /// Number of the last rows that weights in int8 multiply in two terms.
+    pub two_term_rows: usize,
 }
 
 /// The form in which [weights](crate::PackedWeights::row_layout) take their input.

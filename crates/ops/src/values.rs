@@ -45,13 +45,23 @@ impl WeightValues {
 
     /// Returns a range in f32. `buffer` must have room for it, and holds the result unless the numbers are f32 already.
     pub fn widened<'a>(&'a self, range: Range<usize>, buffer: &'a mut [f32]) -> &'a [f32] {
-        let buffer = &mut buffer[..range.len()];
-        match self {
-            Self::F32(values) => return &values[range],
-            Self::F16(bits) => f16::widen(&bits[range], buffer),
-            Self::Bf16(bits) => widen_bf16(&bits[range], buffer),
+        if let Self::F32(values) = self {
+            return &values[range];
         }
+        let buffer = &mut buffer[..range.len()];
+        self.widen_into(range.start, buffer);
         buffer
+    }
+
+    /// Fills `to` with the numbers from `first` on, in f32.
+    #[inline(always)]
+    pub(super) fn widen_into(&self, first: usize, to: &mut [f32]) {
+        let range = first..first + to.len();
+        match self {
+            Self::F32(values) => to.copy_from_slice(&values[range]),
+            Self::F16(bits) => f16::widen(&bits[range], to),
+            Self::Bf16(bits) => widen_bf16(&bits[range], to),
+        }
     }
 
     /// Returns the cache lines that hold a range.

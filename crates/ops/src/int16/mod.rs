@@ -4,7 +4,7 @@
 //! ([`rounding`]). The dot product of two blocks is exact in 32 bits, so it is the same in any order and with any
 //! instructions ([`tile`]). It is then scaled to f32, and takes the place of a chain in the matmul's fixed order of sums.
 //!
-//! 8 bits would be too coarse for rewards. Blocks never cross the part of a rank. A block with NaN or infinity makes
+//! Blocks never cross the part of a rank. A block with NaN or infinity makes
 //! its row NaN.
 
 mod blocks;
@@ -22,11 +22,11 @@ mod winograd;
 
 pub use self::blocks::int16_bytes;
 pub(super) use self::blocks::{Blocks, MAX_BLOCK_LEN};
-pub(super) use self::rounding::{Limit, round_vector};
-pub(super) use self::rows::{Int16Rows, RowStrips};
+pub(super) use self::rounding::{Limit, Scaling, round_vector};
+pub(super) use self::rows::{CHUNK_LEN, Int16Rows, RoundedStrip, RowStrips, padded};
 pub(super) use self::selection::{add_product, prefers_winograd};
 pub use self::selection::{int16_instructions, int16_outruns_f32};
-pub(super) use self::tile::{BlockProduct, Target};
+pub(super) use self::tile::{BlockProduct, Target, to_f32s};
 pub(super) use self::weights::{Int16Weights, WeightBlock, pair};
 
 #[cfg(test)]

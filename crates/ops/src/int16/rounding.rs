@@ -27,11 +27,11 @@ pub(crate) enum Limit {
 }
 
 /// The scaling of interleaved blocks, for each lane of a vector.
-pub(super) struct Scaling<const LANES: usize> {
+pub(crate) struct Scaling<const LANES: usize> {
     /// The factors from numbers to integers.
     factors: [f32; LANES],
     /// The factors from integers to numbers. NaN for a block with a number that is not finite.
-    pub(super) scales: [f32; LANES],
+    pub(crate) scales: [f32; LANES],
 }
 
 // === impl Scaling ===
@@ -64,6 +64,22 @@ impl<const LANES: usize> Scaling<LANES> {
         scaling
     }
 
+    /// Measures blocks like [`of`](Self::of), so that the largest magnitude of each becomes `limit`.
+    #[inline(always)]
+    pub(crate) fn up_to<const GROUP: usize>(vectors: &[[f32; LANES]], limit: i16) -> Self {
+        // magnitudes have the order of their bits, in which NaN is the largest
+        let larger = |a: f32, b: f32| f32::from_bits(a.to_bits().max(b.abs().to_bits()));
+        let largest = combine_groups::<LANES, GROUP>(fold_lanes(vectors, |_, largest, x| larger(largest, x)), larger);
+
+        let mut scaling = Self { factors: [0.0; LANES], scales: [0.0; LANES] };
+        for lane in 0..LANES {
+            let largest = larger(MIN_MAGNITUDE, largest[lane]);
+            scaling.factors[lane] = f32::from(limit) / largest;
+            scaling.scales[lane] = if largest.is_finite() { largest / f32::from(limit) } else { f32::NAN };
+        }
+        scaling
+    }
+
     /// Measures the weights of up to `LANES` weighted sums, one sum in each lane. No weight may be negative. `max_sum`
     /// limits the sum of the scaled weights.
     #[inline(always)]
@@ -88,13 +104,13 @@ impl<const LANES: usize> Scaling<LANES> {
 
     /// Scales a number of a lane, and rounds it to the nearest integer.
     #[inline(always)]
-    pub(super) fn round(&self, lane: usize, x: f32) -> i16 {
+    pub(crate) fn round(&self, lane: usize, x: f32) -> i16 {
         round(x, self.factors[lane])
     }
 
     /// Rounds each number of the vectors.
     #[inline(always)]
-    pub(super) fn round_all(&self, vectors: &[[f32; LANES]], to: &mut [[i16; LANES]]) {
+    pub(crate) fn round_all(&self, vectors: &[[f32; LANES]], to: &mut [[i16; LANES]]) {
         // two at a time, because the integers of one may fill only half of a register
         let (pairs, rest) = vectors.as_chunks::<2>();
         let (to_pairs, to_rest) = to.as_chunks_mut::<2>();

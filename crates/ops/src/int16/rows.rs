@@ -13,7 +13,7 @@ use crate::tile::{STRIP_ROWS, UNROLL};
 use crate::vectorised;
 
 /// Number of elements in a chunk of a strip: `[row][column of the chunk]`.
-pub(super) const CHUNK_LEN: usize = STRIP_ROWS * UNROLL;
+pub(crate) const CHUNK_LEN: usize = STRIP_ROWS * UNROLL;
 
 /// Rows in the order of `PackedRows`, padded with zeros to whole strips and chunks.
 #[derive(Default)]
@@ -37,11 +37,18 @@ pub(crate) struct RowStrips<'a> {
     pub(super) terms: &'a [RowTerms],
     strip_chunks: usize,
     strip_blocks: usize,
-    pub(super) rows: usize,
+    pub(crate) rows: usize,
+}
+
+/// One strip of [`Int16Rows`], for writing.
+pub(crate) struct RoundedStrip<'a> {
+    pub(crate) chunks: &'a mut [[i16; CHUNK_LEN]],
+    /// The scales of each block.
+    pub(crate) scales: &'a mut [[f32; STRIP_ROWS]],
 }
 
 /// One block of the depth in each of some strips.
-pub(super) struct BlockStrips<'a> {
+pub(crate) struct BlockStrips<'a> {
     remaining: RowStrips<'a>,
     block: usize,
     chunks: Range<usize>,
@@ -55,12 +62,17 @@ impl Int16Rows {
         let strips = x.par_chunks(STRIP_ROWS * blocks.depth);
         self.reshape(x.len() / blocks.depth, blocks.depth, blocks.count());
 
-        let rounded = self.chunks.par_chunks_mut(self.strip_chunks).zip(self.scales.par_chunks_mut(self.strip_blocks));
-        strips.zip(rounded).for_each(|(strip, (chunks, scales))| {
+        strips.zip(self.strips_mut()).for_each(|(strip, RoundedStrip { chunks, scales })| {
             let is_whole = strip.len() == chunks.len() * CHUNK_LEN;
             let strip = if is_whole { strip.as_chunks().0 } else { &padded(strip, blocks.depth) };
             vectorised!(round_strip(strip, blocks, chunks, scales));
         });
+    }
+
+    /// Iterates over the strips.
+    pub(crate) fn strips_mut(&mut self) -> impl IndexedParallelIterator<Item = RoundedStrip<'_>> {
+        let strips = self.chunks.par_chunks_mut(self.strip_chunks).zip(self.scales.par_chunks_mut(self.strip_blocks));
+        strips.map(|(chunks, scales)| RoundedStrip { chunks, scales })
     }
 
     /// Computes the terms with which the rows can take Winograd's tile.
@@ -154,7 +166,7 @@ fn round_strip(
 }
 
 /// Pads a strip of `PackedRows` to [`STRIP_ROWS`] rows and whole chunks.
-fn padded(strip: &[f32], depth: usize) -> Vec<[f32; CHUNK_LEN]> {
+pub(crate) fn padded(strip: &[f32], depth: usize) -> Vec<[f32; CHUNK_LEN]> {
     let rows = strip.len() / depth;
     let mut padded = vec![[0.0; CHUNK_LEN]; depth.div_ceil(UNROLL)];
 
@@ -173,11 +185,17 @@ fn padded(strip: &[f32], depth: usize) -> Vec<[f32; CHUNK_LEN]> {
 impl<'a> RowStrips<'a> {
     /// Returns the part of the rows that is multiplied with a block of weights, which has a number of chunks.
     #[inline(always)]
-    pub(super) fn block(self, weights: &WeightBlock<'_>, chunks: usize) -> BlockStrips<'a> {
+    pub(crate) fn block(self, weights: &WeightBlock<'_>, chunks: usize) -> BlockStrips<'a> {
         let chunks = weights.first_chunk..weights.first_chunk + chunks;
         // checked here, so that the compiler does not check it for each strip
         assert!(chunks.start <= chunks.end && chunks.end <= self.strip_chunks && weights.block < self.strip_blocks);
         BlockStrips { remaining: self, block: weights.block, chunks }
+    }
+
+    /// Returns the scale of a row that is one block.
+    #[inline(always)]
+    pub(crate) fn scale(self, row: usize) -> f32 {
+        self.scales.as_flattened()[row]
     }
 
     /// Removes the strips that have all their rows, and returns their terms for a block.
@@ -196,7 +214,7 @@ impl<'a> RowStrips<'a> {
 impl<'a> BlockStrips<'a> {
     /// Returns the chunks of the next strip, and the scale of each of its rows.
     #[inline(always)]
-    pub(super) fn next_strip(&mut self) -> (&'a [[i16; CHUNK_LEN]], &'a [f32; STRIP_ROWS]) {
+    pub(crate) fn next_strip(&mut self) -> (&'a [[i16; CHUNK_LEN]], &'a [f32; STRIP_ROWS]) {
         let (chunks, later_chunks) = self.remaining.chunks.split_at(self.remaining.strip_chunks);
         let (scales, later_scales) = self.remaining.scales.split_at(self.remaining.strip_blocks);
         self.remaining.chunks = later_chunks;

@@ -26,6 +26,8 @@ pub(crate) struct BlockProduct<'a> {
 pub(crate) enum Target<'a> {
     /// Adds it to the sums of a matmul.
     Slots(SumSlots<'a>),
+    /// Adds it without scales to sums `[row][columns]`, or begins these with it.
+    Integers { sums: &'a mut [i32], is_first: bool },
     /// Writes it to a strip of the columns of rows.
     Set { rows: &'a mut [[f32; PAGE_TOKENS]], strip: usize },
     /// Adds it to a strip of the columns of rows. The columns of the weights have no scales.
@@ -69,6 +71,7 @@ impl BlockProduct<'_> {
         // each target gets a copy of the loop, which then has few enough variables for the registers
         match tiles.target {
             Target::Slots(_) => tiles.add_whole(rows / STRIP_ROWS, lines_per_strip, multiply_add),
+            Target::Integers { .. } => tiles.add_whole(rows / STRIP_ROWS, lines_per_strip, multiply_add),
             Target::Set { .. } => tiles.add_whole(rows / STRIP_ROWS, 0, multiply_add),
             Target::Add { .. } => tiles.add_whole(rows / STRIP_ROWS, 0, multiply_add),
         }
@@ -130,6 +133,12 @@ impl Target<'_> {
     ) {
         match self {
             Self::Slots(sums) => sums.push(simd, scale(simd, dots, row_scales, column_scales)),
+            Self::Integers { sums, is_first } => {
+                let (sums, _) = S::as_mut_simd_i32s(take_front(sums, N * STRIP_VECTORS * S::F32_LANES));
+                for (sum, &dot) in sums.iter_mut().zip(dots.as_flattened()) {
+                    *sum = if *is_first { dot } else { simd.add_i32s(*sum, dot) };
+                }
+            }
             Self::Set { rows, strip } => {
                 let rows = take_front(rows, N);
                 for (row, products) in scale(simd, dots, row_scales, column_scales).into_iter().enumerate() {
@@ -186,7 +195,7 @@ fn add_chunk<S: Simd, const N: usize>(
 
 /// Converts each lane to the nearest f32.
 #[inline(always)]
-fn to_f32s<S: Simd>(simd: S, integers: S::i32s) -> S::f32s {
+pub(crate) fn to_f32s<S: Simd>(simd: S, integers: S::i32s) -> S::f32s {
     let mut floats = [simd.splat_f32s(0.0)];
     for (float, &integer) in cast_slice_mut::<_, f32>(&mut floats).iter_mut().zip(cast_slice::<_, i32>(&[integers])) {
         *float = integer as f32;

@@ -31,11 +31,12 @@ pub(crate) struct Int16Weights {
 }
 
 /// One block of a strip of [`Int16Weights`].
+#[derive(Clone, Copy)]
 pub(crate) struct WeightBlock<'a> {
     /// Number of the block.
     pub(super) block: usize,
     pub(super) first_chunk: usize,
-    pub(super) pairs: &'a [i32],
+    pub(crate) pairs: &'a [i32],
     pub(super) scales: &'a [f32],
 }
 
@@ -106,6 +107,12 @@ impl<'a> WeightBlock<'a> {
     #[inline(always)]
     pub(crate) fn whole(pairs: &'a [i32], scales: &'a [f32]) -> Self {
         Self { block: 0, first_chunk: 0, pairs, scales }
+    }
+
+    /// Creates a part of the only block of a strip, for sums in integers.
+    #[inline(always)]
+    pub(crate) fn without_scales(first_chunk: usize, pairs: &'a [i32]) -> Self {
+        Self { block: 0, first_chunk, pairs, scales: &[] }
     }
 }
 

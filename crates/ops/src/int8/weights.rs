@@ -1,0 +1,98 @@
+//! The weights of a matmul: balanced, rotated, and rounded to 8-bit integers.
+
+use std::ops::Range;
+
+use rayon::prelude::*;
+
+use super::MAX_INTEGER;
+use super::rotation::{blocks, normalized, rotate_between};
+use crate::int16::{Scaling, pair};
+use crate::tile::UNROLL;
+use crate::{WeightValues, vectorised};
+
+/// Weights in strips of columns.
+#[derive(Debug)]
+pub(crate) struct Int8Weights {
+    /// `[strip][chunk of the depth][column]`. The low bytes of both halves of a chunk are its first pair of weights,
+    /// and the high bytes its second pair.
+    pub(super) chunks: Vec<i32>,
+    /// `[strip][column]`.
+    pub(super) scales: Vec<f32>,
+    /// The sum of `w0·w1` over the chunks of each column, for Winograd's tile.
+    pub(super) own_terms: Vec<i32>,
+    /// The inverse of each input's balance, [`normalized`].
+    pub(super) input_factors: Vec<f32>,
+    pub(super) depth: usize,
+    pub(super) strip_columns: usize,
+}
+
+impl Int8Weights {
+    /// Rounds a range of `values`, which holds `[strip][depth][strip_columns]`.
+    pub(crate) fn round(values: &WeightValues, range: Range<usize>, strip_columns: usize, balance: &[f32]) -> Self {
+        let depth = balance.len();
+        let strip_values = depth * strip_columns;
+        let strip_chunks = depth.div_ceil(UNROLL) * strip_columns;
+        let strips = range.len() / strip_values;
+        let mut chunks = vec![0; strips * strip_chunks];
+        let mut scales = vec![0.0; strips * strip_columns];
+
+        let factors = normalized(balance.iter().copied());
+        let strips = chunks.par_chunks_mut(strip_chunks).zip(scales.par_chunks_mut(strip_columns));
+        let new_buffer = || vec![0.0; strip_chunks * UNROLL];
+        strips.enumerate().for_each_init(new_buffer, |buffer, (strip, (chunks, scales))| {
+            let first = range.start + strip * strip_values;
+            vectorised!({
+                values.widen_into(first, &mut buffer[..strip_values]);
+                buffer[strip_values..].fill(0.0);
+                match strip_columns {
+                    8 => round_strip::<8>(buffer, &factors, chunks, scales),
+                    16 => round_strip::<16>(buffer, &factors, chunks, scales),
+                    _ => round_strip::<32>(buffer, &factors, chunks, scales),
+                }
+            });
+        });
+
+        let own_terms =
+            chunks.par_chunks(strip_chunks).flat_map_iter(|strip| own_terms(strip, strip_columns)).collect();
+        let input_factors = normalized(balance.iter().map(|factor| 1.0 / factor));
+        Self { chunks, scales, own_terms, input_factors, depth, strip_columns }
+    }
+}
+
+/// Rounds a strip `[depth][COLUMNS]`, which is padded with zeros to whole chunks. Overwrites it.
+#[inline(always)]
+fn round_strip<const COLUMNS: usize>(strip: &mut [f32], factors: &[f32], to: &mut [i32], scales: &mut [f32]) {
+    let (strip, _) = strip.as_chunks_mut::<COLUMNS>();
+    for range in blocks(factors.len()) {
+        let block = &mut strip[range.clone()];
+        for (weights, factor) in block.iter_mut().zip(&factors[range]) {
+            weights.iter_mut().for_each(|weight| *weight *= factor);
+        }
+        rotate_between(block);
+    }
+
+    let scaling = Scaling::up_to::<1>(strip, MAX_INTEGER);
+    scales.copy_from_slice(&scaling.scales);
+    for (to, chunk) in to.as_chunks_mut::<COLUMNS>().0.iter_mut().zip(strip.as_chunks::<UNROLL>().0) {
+        for column in 0..COLUMNS {
+            let integer = |place: usize| scaling.round(column, chunk[place][column]);
+            to[column] = pair((integer(0) & 0xff) | (integer(2) << 8), (integer(1) & 0xff) | (integer(3) << 8));
+        }
+    }
+}
+
+fn own_terms(strip: &[i32], columns: usize) -> Vec<i32> {
+    let mut sums = vec![0; columns];
+    vectorised!(for chunks in strip.chunks_exact(columns) {
+        for (sum, chunk) in sums.iter_mut().zip(chunks) {
+            let weight = |byte: u32| chunk << (24 - 8 * byte) >> 24;
+            *sum += weight(0) * weight(1) + weight(2) * weight(3);
+        }
+    });
+    sums
+}
+
+/// Returns the number of bytes of weights `[depth, width]` with their factors, scales and own terms.
+pub fn int8_bytes(depth: usize, width: usize) -> usize {
+    depth * width + (depth + 2 * width) * size_of::<f32>()
+}

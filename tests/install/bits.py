@@ -13,7 +13,7 @@ from pathlib import Path
 
 GOLDEN = Path(__file__).resolve().parents[1] / "golden"
 # the dtype and the number of ranks of each run
-RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1), ("bf16", 1))
+RUNS = (("f32", 1), ("f32", 2), ("int16", 1), ("int16-full", 1), ("bf16", 1), ("int8", 1))
 
 
 def computed_bits(
@@ -40,7 +40,8 @@ def main(args: argparse.Namespace) -> int:
             if args.dtype not in (None, dtype):
                 continue
             # the last line has the newest kernels
-            committed = [bits for line, bits in by_numerics.items() if line.startswith(f"cpu {dtype} ")][-1].split()
+            starts = (f"cpu {dtype} kernels=", f"cpu {dtype} tp={ranks} ")
+            committed = [bits for line, bits in by_numerics.items() if line.startswith(starts)][-1].split()
             cases = sorted(zip(sequences, committed, strict=True), key=lambda case: len(case[0]))[: args.shortest]
             expected = [bits for _, bits in cases]
 

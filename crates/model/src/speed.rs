@@ -41,6 +41,7 @@ fn test_weights(arithmetic: Arithmetic, columns: usize) -> PackedWeights {
     match arithmetic {
         Arithmetic::Float => PackedWeights::Strips(strips()),
         Arithmetic::Int16 | Arithmetic::FullInt16 => PackedWeights::Strips(strips().into_int16()),
+        Arithmetic::Int8 => PackedWeights::Strips(strips().into_int8(&[1.0; DEPTH])),
         Arithmetic::Bf16 => {
             // Memory limits the speed of AMX, and pages that were never written would all share one place in the cache.
             let bytes = vec![0x3c; COLUMNS_PER_THREAD * DEPTH * Dtype::Bf16.size()];

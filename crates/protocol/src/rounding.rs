@@ -18,6 +18,8 @@ pub struct ScoreErrors {
 pub enum Precision {
     /// It computes in bf16, or may do so.
     Bf16,
+    /// It computes in int8, whose error may come close to the limits of rounding.
+    Int8,
     /// It rounds much less, as in f32.
     Higher,
 }
@@ -73,6 +75,7 @@ impl ScoreErrors {
     pub fn is_usual(&self, precision: Precision) -> bool {
         match precision {
             Precision::Bf16 => self.is_within(USUAL_ERROR_DEVIATIONS, USUAL_DIFFERENCE_DEVIATIONS),
+            Precision::Int8 => self.is_rounding(),
             Precision::Higher => self.is_within(0.0, 0.0),
         }
     }

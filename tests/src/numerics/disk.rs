@@ -66,11 +66,11 @@ fn a_judge_has_the_same_output() {
 }
 
 #[test]
-fn a_judge_in_16_bits_has_the_same_output_and_a_fingerprint_of_its_own() {
+fn a_rounded_judge_has_the_same_output_and_a_fingerprint_of_its_own() {
     let model = golden("language-model");
     let row = jsonl([json!({"prompt": "Hi", "responses": ["Hello"], "rubric": ["It is polite."]})]);
     let in_f32 = score(&model, &["--judge", "default"], &row).stats;
-    for dtype in ["int16", "bf16"] {
+    for dtype in ["int16", "bf16", "int8"] {
         let stats = check_same_output(&model, &["--judge", "default", "--dtype", dtype], "250kB", &row);
         assert_ne!(stats["fingerprint"], in_f32["fingerprint"]);
     }

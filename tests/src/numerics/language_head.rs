@@ -116,12 +116,12 @@ fn every_architecture_has_the_logits_of_transformers_on_any_number_of_ranks() {
 }
 
 #[test]
-fn labels_in_16_bits_are_close_to_those_of_a_model_in_f32_beside_it() {
+fn rounded_labels_are_close_to_those_of_a_model_in_f32_beside_it() {
     let model = open_for_labels(&golden(LANGUAGE_MODEL));
     let questions = questions(&golden_rows(LANGUAGE_MODEL));
     // both are in memory at once, and must not share their projections
     let in_f32 = load(&model, 1);
-    for (compute, tolerance) in [(replica::int16(), 5e-3), (replica::cpu_bf16(), 0.1)] {
+    for (compute, tolerance) in [(replica::int16(), 5e-3), (replica::cpu_bf16(), 0.1), (replica::int8(), 0.1)] {
         let rounded = replica::load_from(model.main.config.clone(), model.weights(), 2, vec![compute]);
         for (found, expected) in answer(&rounded, &questions).iter().zip(answer(&in_f32, &questions)) {
             let error = (found.score - expected.score).abs() / expected.score.abs().max(1.0);

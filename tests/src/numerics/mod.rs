@@ -9,6 +9,7 @@ mod exactness;
 mod features;
 mod golden;
 mod heads;
+mod int8;
 mod language_head;
 mod preferences;
 mod prefix_bits;

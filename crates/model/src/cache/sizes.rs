@@ -52,7 +52,7 @@ impl PageBytes {
 pub fn cost_model(config: &Config, compute: &Compute) -> CostModel {
     let Ok(shard) = ModelShard::new(config, 0, 1) else { return encoder_cost_model(config) };
     let slowdown = match (compute.device, compute.arithmetic) {
-        (Device::Cpu, Arithmetic::Float | Arithmetic::FullInt16) => SAME_FORMAT_SLOWDOWN,
+        (Device::Cpu, Arithmetic::Float | Arithmetic::FullInt16 | Arithmetic::Int8) => SAME_FORMAT_SLOWDOWN,
         (Device::Cpu, Arithmetic::Int16) => INT16_ATTENTION_SLOWDOWN,
         _ => OTHER_ATTENTION_SLOWDOWN,
     };

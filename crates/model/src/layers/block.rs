@@ -70,7 +70,7 @@ impl Block {
 
         // a query attends to no later row, so its keys are ready, and one norm serves keys, values and queries
         for (residual, rows) in residuals.iter_mut().zip(blocks) {
-            self.norm_input(residual, step);
+            self.norm_input(residual, rows, step);
             heads.write_keys_values(rows, step)?;
             self.forward_normed(residual, rows, step, cache)?;
         }
@@ -93,7 +93,7 @@ impl Block {
     ) -> Result<()> {
         for (residual, rows) in blocks {
             step.progress.tick()?;
-            self.norm_input(residual, step);
+            self.norm_input(residual, rows, step);
             match &self.mixer {
                 TokenMixer::Attention(heads) => heads.write_keys_values(rows, step)?,
                 TokenMixer::DeltaRule(heads) => heads.write_inputs(rows, step)?,
@@ -119,7 +119,7 @@ impl Block {
         cache: &LayerCache<'_>,
     ) -> Result<()> {
         for (residual, rows) in residuals.iter_mut().zip(blocks) {
-            self.norm_input(residual, step);
+            self.norm_input(residual, rows, step);
             self.forward_normed(residual, rows, step, cache)?;
         }
         Ok(())
@@ -151,8 +151,12 @@ impl Block {
         self.gate.row_layout()
     }
 
-    /// Writes the input of attention or of the gated delta rule to `step.packed`.
-    fn norm_input(&self, residual: &Activations, step: &mut StepBuffers) {
+    /// Begins a block of rows: writes the input of attention or of the gated delta rule to `step.packed`.
+    fn norm_input(&self, residual: &Activations, rows: &RowBlock, step: &mut StepBuffers) {
+        let second_rows = rows.sources.iter().filter(|&&row| row as usize >= step.first_second_row).count();
+        step.packed.two_term_rows = second_rows;
+        step.activated.two_term_rows = second_rows;
+
         let imitation = step.imitation;
         step.packed.in_layout(self.input_layout()).fill(residual, &|row, normed| {
             ops::rms_norm(row, &self.norms.before_attention, normed);

@@ -23,6 +23,8 @@ pub(crate) struct StepBuffers {
     pub(crate) packed: PackedRows,
     /// Input of the down projection.
     pub(crate) activated: PackedRows,
+    /// Index of the first [second row](batch::PackedBatch::with_second_rows) among the step's tokens, or their number.
+    pub(crate) first_second_row: usize,
     pub(crate) progress: Arc<StepProgress>,
     pub(crate) imitation: Imitation,
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use architecture::MatrixSlice;
 use collective::LINE_BYTES;
-use ops::{Bf16Weights, Strip, StripWeights, Strips};
+use ops::{Bf16Weights, MatrixSizes, Strip, StripWeights, Strips};
 use rayon::prelude::*;
 use safetensors::Dtype;
 
@@ -107,6 +107,25 @@ impl TensorReader<'_> {
             Ok(())
         })?;
         Ok(packed)
+    }
+
+    /// Reads a slice in panels of whole rows, and measures it for inputs of these sizes.
+    pub(super) fn measure(self, slice: &MatrixSlice, input_sizes: &[f32]) -> Result<MatrixSizes> {
+        let element_bytes = self.stored.element_bytes();
+        let mut sizes = MatrixSizes::of(&mut [], input_sizes);
+        let is_finite = |chunk: &[u8]| all_finite(self.stored.dtype, chunk);
+        self.for_each_panel(slice, is_finite, |_, _, bytes| {
+            // tiles of a fixed size, added in order, so that the number of threads changes no bit
+            let tiles =
+                bytes.par_chunks(TILE_ROWS * input_sizes.len() * element_bytes).map_init(Vec::new, |rows, bytes| {
+                    rows.resize(bytes.len() / element_bytes, 0.0);
+                    convert(self.stored.dtype, bytes, rows);
+                    MatrixSizes::of(rows, input_sizes)
+                });
+            tiles.collect::<Vec<_>>().iter().for_each(|tile| sizes.append(tile));
+            Ok(())
+        })?;
+        Ok(sizes)
     }
 
     /// Reads a slice in panels. `write` gets the stored rows of each, the place of its first row in the slice, and its

@@ -31,7 +31,7 @@ pub struct WeightSizes {
     language_head: WeightsUsage,
     /// Size of the part of a language head that is read at a time.
     head_block_bytes: usize,
-    /// Size of the matrices that wait to be rounded to int16 while a layer is loaded.
+    /// Size of the matrices that wait to be rounded to integers while a layer is loaded.
     rounding_bytes: usize,
     /// Size of all that is always in memory: norms, reward heads, and adapters beside the model.
     fixed_bytes: usize,

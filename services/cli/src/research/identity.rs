@@ -133,6 +133,7 @@ fn dtype_text(dtype: DtypeName) -> &'static str {
         DtypeName::F16 => "F16",
         DtypeName::Int16 => "Int16",
         DtypeName::Int16Full => "Int16Full",
+        DtypeName::Int8 => "Int8",
     }
 }
 

@@ -183,12 +183,11 @@ impl Proof<'_, '_> {
 
     async fn check_known_answers(&mut self) -> Result<(), EpochError> {
         let options = &self.context.options;
-        let is_bf16 = options
-            .ranks
-            .computes
-            .iter()
-            .any(|compute| compute.dtype == Dtype::Bf16 || compute.arithmetic == Arithmetic::Bf16);
-        let precision = if is_bf16 { Precision::Bf16 } else { Precision::Higher };
+        let precision = match options.ranks.computes.first().map(|compute| (compute.dtype, compute.arithmetic)) {
+            Some((_, Arithmetic::Int8)) => Precision::Int8,
+            Some((Dtype::Bf16, _) | (_, Arithmetic::Bf16)) => Precision::Bf16,
+            _ => Precision::Higher,
+        };
 
         let mut max_error: f64 = 0.0;
         let mut results = Vec::new();

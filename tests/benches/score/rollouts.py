@@ -35,7 +35,8 @@ Batch = list[Rollout]
 class Corpus:
     """Real text, of which no paragraph returns before all others are used."""
 
-    def __init__(self) -> None:
+    def __init__(self, prompt_tokens: int = PROMPT_TOKENS) -> None:
+        self._prompt_tokens = prompt_tokens
         self._tokenizer = transformers.AutoTokenizer.from_pretrained(TOKENIZER)
         self._paragraphs = sorted(set("\n\n".join(topics.values()).split("\n\n")))
         self._unused: list[int] = []
@@ -44,7 +45,7 @@ class Corpus:
         batch = []
         for index, length in enumerate(random.sample(lengths, len(lengths))):
             if index % group_size == 0:
-                prompt = self._text(PROMPT_TOKENS)
+                prompt = self._text(self._prompt_tokens)
             batch.append(self._rollout(prompt, self._text(length - self._rollout(prompt, "").tokens)))
         return batch
 

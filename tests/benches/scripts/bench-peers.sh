@@ -37,3 +37,4 @@ else
 fi
 $stage "conversations and groups" "$python" tests/benches/score/peers.py --assay "$binary"
 PYTHONPATH=clients/python/src $stage "the error of bf16" "$python" tests/benches/score/bf16_error.py --assay "$binary"
+PYTHONPATH=clients/python/src $stage "the error of int8" "$python" tests/benches/score/int8_error.py --assay "$binary"

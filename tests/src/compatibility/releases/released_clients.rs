@@ -78,21 +78,22 @@ fn cases(server: &UpServer, reward: &str, query: &str, route: &str, fallback: f6
             continue;
         }
 
+        let [prompt, response] = match route {
+            "messages" => [json!(rollout.prompt), json!(rollout.response)],
+            _ => rollout.texts().map(Value::from),
+        };
+        let gives_up = || fallback_reason(server, query, &prompt, &response) == "no_answer";
         if scores.iter().any(|number| *number != fallback) {
             // the tests of `rollouts` decide whether a number may change, also into the fallback
             let now = ask_route(&server.endpoint, query, route, rollout).as_f64();
-            if now == Some(fallback) && !scores.contains(&fallback) {
+            if now == Some(fallback) && !gives_up() {
                 scores.clear();
             }
             scores.extend(now);
         }
         let has_fallback = scores.contains(&fallback);
         scores.retain(|number| *number != fallback);
-        let [prompt, response] = match route {
-            "messages" => [json!(rollout.prompt), json!(rollout.response)],
-            _ => rollout.texts().map(Value::from),
-        };
-        let has_given_up = has_fallback && fallback_reason(server, query, &prompt, &response) == "no_answer";
+        let has_given_up = has_fallback && gives_up();
         let name = format!("{reward} {}", rollout.name);
         cases.push(Case { name, prompt, response, scores, has_fallback, has_given_up });
     }

@@ -46,6 +46,12 @@ pub enum ItemErrorKind {
         "the chat template does not read {0}: remove it from the input, or use a template that does (--chat-template)"
     )]
     UnreadVariable(String),
+    /// Tools that the template leaves out. Another template is no remedy, because the model was not trained with it.
+    #[error(
+        "the chat template does not read tools: name the policy (--policy, or policy in a reward file), so that they are \
+         left out, or remove them from the input"
+    )]
+    UnreadTools,
     /// The template shows nothing of the prompt, the response or the criterion.
     #[error(
         "the chat template leaves out the {}, so the score would not depend on it: use a template that shows it \

@@ -113,6 +113,9 @@ pub fn is_list_name(name: &str) -> bool {
 pub fn unread_error(name: &str) -> ItemError {
     const MAX_QUOTED_CHARS: usize = 80;
 
+    if name == TOOLS {
+        return ItemErrorKind::UnreadTools.into();
+    }
     let name: String = name.chars().take(MAX_QUOTED_CHARS).collect();
     ItemErrorKind::UnreadVariable(if is_list_name(&name) { name } else { format!("{KWARGS}.{name}") }).into()
 }

@@ -235,6 +235,7 @@ impl From<&ItemError> for Problem {
             | ItemErrorKind::NoStep(_) => Code::Empty,
             ItemErrorKind::Shape { .. } | ItemErrorKind::Row(_) => Code::WrongType,
             ItemErrorKind::UnreadVariable(_)
+            | ItemErrorKind::UnreadTools
             | ItemErrorKind::Unread(_)
             | ItemErrorKind::Guess(_)
             | ItemErrorKind::ReservedVariable(_)

@@ -439,5 +439,5 @@ fn failures_are_summarized_and_tools_that_the_template_ignores_are_refused() {
     let (code, stderr) = score_files(&["--input", &path("in"), "--output", &path("out")]);
     assert_eq!(code, Some(1));
     assert!(stderr.contains("1 of 2 conversations have no score; the first: "), "{stderr}");
-    assert!(stderr.contains("in:2: the chat template does not read tools"), "{stderr}");
+    assert!(stderr.contains("in:2: the chat template does not read tools: name the policy"), "{stderr}");
 }

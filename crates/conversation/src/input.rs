@@ -49,6 +49,10 @@ pub struct ResponseStart {
     pub is_generated: bool,
     /// True if the caller has sent a query and its documents, which are no conversation and no policy's.
     pub is_pair: bool,
+    /// True for a text that Assay has ended as the model's template does, and whose reasoning it has treated.
+    pub is_completed: bool,
+    /// True for a text that deserves the fallback reward: its policy has given up, or was never asked.
+    pub lacks_answer: bool,
 }
 
 /// The conversations of an input.

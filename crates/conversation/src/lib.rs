@@ -31,7 +31,7 @@ mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
 /// Digests then stay, and cached scores are computed again.
-pub const READER_VERSION: u32 = 7;
+pub const READER_VERSION: u32 = 8;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
@@ -50,14 +50,17 @@ pub use reader::{
     PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, TRAINING_COLUMNS,
     find_column, find_column_in_any_case, find_response, find_rubric, find_rubric_in, findable_columns, first_question,
     format_fields, join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
-    split_elements, standard_name,
+    split_elements, split_rollout, standard_name,
 };
 pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
-pub use rendered::{has_several_answers, is_rendered, looks_like_turns, parse_rendered, template_marker};
+pub use rendered::{
+    begins_known_prompt, declares_tools, has_several_answers, has_template, is_rendered, looks_like_turns,
+    parse_rendered, template_marker,
+};
 pub use role::Role;
 pub use rollout::{Rollout, RolloutNotes, alternating_turns, drop_reasoning};
 pub use shape::NOT_UTF8;
-pub use special_tokens::has_end_token;
+pub use special_tokens::{has_end_token, strip_response_end, strip_start_tokens};
 pub use unread::{TextKind, Unread};
 pub use variables::{
     DOCUMENTS, KWARGS, RESERVED_NAMES, TOOLS, TemplateVariables, VARIABLE_FIELDS, is_list_name, unread_error,

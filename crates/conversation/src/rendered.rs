@@ -14,11 +14,11 @@ pub(crate) use self::boundary::{SplitText, split_text};
 use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
 pub(crate) use self::prompt::{PromptReading, RenderedPrompt, complete_cut_prompt, read_prompt};
-use self::role_tokens::RoleTokenTemplate;
+use self::role_tokens::{DEEPSEEK_USER, RoleTokenTemplate};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
 use crate::special_tokens::{
-    END_TOKENS, find_marker, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
+    END_TOKENS, find_marker, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
 };
 use crate::{ItemErrorKind, Message, Named, Role};
 
@@ -91,6 +91,9 @@ const LLAMA_TOOL_ROLE: &str = "ipython";
 /// The token that ends a call of one of Llama's built-in tools, in place of the end of a turn.
 const LLAMA_CALL_END: &str = "<|eom_id|>";
 
+/// The texts with which Qwen, GLM and Llama declare tools in the system prompt.
+const TOOL_DECLARATIONS: [&str; 2] = ["\n<tools>\n", "Environment: ipython\n"];
+
 /// Parses rendered text. Returns the name of its template and the messages.
 ///
 /// Spaces around the messages of Mistral's templates are dropped, because the versions of the template differ there.
@@ -121,6 +124,28 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
 /// True if the text is the output of a template, known or not.
 pub fn is_rendered(text: &str) -> bool {
     template_marker(text).is_some() || find_plain_template(strip_start_tokens(text)).is_some()
+}
+
+/// True for a prompt in a template with special tokens, known or not, and false for one that only quotes such tokens.
+pub fn has_template(prompt: &str) -> bool {
+    starts_with_markup(prompt) || find_marker(prompt).is_some_and(|header| prompt.trim_end().ends_with(header))
+}
+
+/// True if a text begins a prompt in a known template. It need not reach the assistant's turn.
+pub fn begins_known_prompt(text: &str) -> bool {
+    let text = strip_start_tokens(text);
+    let Some(template) = find_header_template(text) else {
+        return find_template(text).is_some() || find_plain_template(text).is_some() || text.contains(DEEPSEEK_USER);
+    };
+    // Phi-4 has the tokens of ChatML, but another one after the role
+    text[template.open.len()..]
+        .split_once(template.after_role)
+        .is_some_and(|(role, _)| template.parse_role(role).is_ok())
+}
+
+/// True for the system message of a rendered prompt in which the template has declared tools.
+pub fn declares_tools(message: &Message) -> bool {
+    message.is_system() && TOOL_DECLARATIONS.iter().any(|declaration| message.text().contains(declaration))
 }
 
 /// True if a prompt would not be read as one message without a guess.

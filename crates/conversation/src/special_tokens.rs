@@ -62,7 +62,8 @@ pub(crate) fn starts_with_markup(text: &str) -> bool {
     (is_token || is_known) && find_marker(text).is_some()
 }
 
-pub(crate) fn strip_start_tokens(text: &str) -> &str {
+/// Removes the known tokens that precede the first message.
+pub fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();
     while let Some(rest) = START_TOKENS.iter().find_map(|token| text.strip_prefix(token)) {
         text = rest.trim_start();
@@ -105,7 +106,7 @@ pub(crate) fn strip_turn_end(response: &str) -> &str {
 }
 
 /// Removes one end token and its padding from a response of any origin. Other tokens may be the ends of its steps.
-pub(crate) fn strip_response_end(response: &str) -> &str {
+pub fn strip_response_end(response: &str) -> &str {
     if !response.trim_end().ends_with(['>', ']', '[']) {
         return response;
     }

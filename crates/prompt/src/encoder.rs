@@ -36,8 +36,8 @@ use crate::strict::ControlTokens;
 use crate::template::ChatTemplate;
 use crate::tokenizer::{EncodeLimits, Tokenizer, TokenizerClass};
 use crate::{
-    Batch, BosRule, Encoded, EndRule, Error, FinalToken, Layout, Normalization, Options, Pooling, SavedActivation,
-    Sources, Steps, TemplateSource, polar,
+    Batch, BosRule, Encoded, EndRule, Error, FinalToken, Layout, Normalization, Options, OwnTemplate, Pooling,
+    SavedActivation, Sources, Steps, TemplateSource, polar,
 };
 
 /// Bytes of memory that the tokenizer needs for each byte of text that it encodes in one call. The worst case is a text
@@ -61,6 +61,7 @@ pub struct Encoder {
 
     template: Option<Arc<ChatTemplate>>,
     template_source: Option<TemplateSource>,
+    own_template: Option<OwnTemplate>,
     tool_template: Option<Arc<ToolTemplate>>,
     gaps: TemplateGaps,
     /// A rendered conversation. It has the markers that the template puts together from parts, such as a role's.
@@ -149,6 +150,7 @@ impl Encoder {
             tokenizer: Arc::new(tokenizer),
             class,
             cache: None,
+            own_template: template.as_ref().and_then(OwnTemplate::new),
             template: template.map(Arc::new),
             template_source,
             tool_template: tool_template.map(Arc::new),
@@ -273,6 +275,11 @@ impl Encoder {
     /// Returns the origin of the chat template; `None` if the model has none.
     pub fn template_source(&self) -> Option<&TemplateSource> {
         self.template_source.as_ref()
+    }
+
+    /// Returns the texts that the chat template writes around turns; `None` if the model has no such template.
+    pub fn own_template(&self) -> Option<&OwnTemplate> {
+        self.own_template.as_ref()
     }
 
     /// Returns true if the model reads a prompt and its response as a query and a document.
@@ -450,12 +457,15 @@ impl Encoder {
             return Batch { items: vec![self.finish_token_ids(ids, options)], tokenized_bytes: 0, prompt_tokens: 0 };
         }
 
-        let is_text = matches!(input.content, Content::Text(_));
+        // a completed text ends as its messages would
+        let is_text = matches!(input.content, Content::Text(_)) && !input.start.is_completed;
         let MarkedInput { input: marked, is_strict, has_markers } = self.mark_forged_tokens(input, options);
         let system_message = options.messages.system_message.unwrap_or_default();
         let texts = match &input.content {
             // the end tokens are appended to the ids, so that they are there exactly once
-            Content::Text(text) if !text.is_empty() => vec![Ok(self.tokenizer.strip_end_tokens(text).into())],
+            Content::Text(text) if is_text && !text.is_empty() => {
+                vec![Ok(self.tokenizer.strip_end_tokens(text).into())]
+            }
             _ => self.render_texts(&marked, RenderOptions { is_strict, system_message }, keep_going),
         };
         let mut texts: Vec<_> = texts.into_iter().map(|text| Ok(self.apply_ending(text?))).collect();

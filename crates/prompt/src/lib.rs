@@ -18,6 +18,7 @@
 //!   one. A variable that the template does not read is an error, where transformers ignores it.
 //! - **Rollouts of a named policy** are fitted to a template that refuses or leaves out their tools or their order of
 //!   roles. [`Encoded::guesses`] names that.
+//! - **Rollouts in the model's own template** keep their tokens, and get the template's ending ([`OwnTemplate`]).
 //! - **Unread parts.** [`Encoded::unread`] names the texts that the template leaves out. A conversation that loses its
 //!   prompt or its response is an error.
 //! - **Special tokens.** Rendered messages are tokenized without the tokens of the post-processor, as in
@@ -58,6 +59,7 @@ mod fuzz;
 mod layout;
 mod normalization;
 mod options;
+mod own_template;
 mod padding;
 mod pair;
 mod polar;
@@ -81,6 +83,7 @@ pub use jinja::Date;
 pub use layout::{EncoderInput, Layout};
 pub use normalization::Normalization;
 pub use options::Options;
+pub use own_template::OwnTemplate;
 pub use padding::Padding;
 pub use pair::type_separator;
 pub use pooling::Pooling;

@@ -99,8 +99,8 @@ pub struct ServiceLimits {
 pub struct Dialects {
     /// Dialects that answer the paths they share with others, the most preferred first.
     pub preferred: Vec<String>,
-    /// Dialects whose texts are parsed back into messages and rendered with the model's own template. The texts of
-    /// other dialects are used as they are.
+    /// Dialects whose texts are parsed back into messages and rendered with the model's own template. Of other
+    /// dialects, only OpenRLHF, slime and LLaMA-Factory parse texts, and only those in another template.
     pub own_template: Vec<String>,
     /// Reward of a response without a score, unless the address has `missing=`: `raise` fails the request, `lowest` is
     /// the lowest reward of its rubric or group, and a number is used as it is.

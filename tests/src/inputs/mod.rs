@@ -3,7 +3,6 @@
 mod columns;
 mod doubts;
 mod episodes;
-mod foreign_text;
 mod forged_turns;
 mod last_step;
 mod long_rows;
@@ -15,5 +14,6 @@ mod rollouts;
 mod rows;
 mod switching;
 mod template_fit;
+mod trainer_text;
 mod trainers;
 mod turn_lists;

@@ -128,12 +128,16 @@ fn texts_of_a_policy_are_rendered_again_or_get_a_warning() {
     let response = post(&server, "/get_reward?template=own&system_message=drop&reasoning=drop", &query);
     assert_eq!(score_at(&response, "/rewards/0"), expected);
     assert!(post(&server, "/get_reward?template=own", &query).contains("set system_message"));
-    assert!(post(&server, "/get_reward?reasoning=drop", &query).contains("cannot be dropped from a rendered text"));
+    assert!(
+        post(&server, "/get_reward?template=given&reasoning=drop", &query)
+            .contains("cannot be dropped from a rendered text")
+    );
 
     let warns = |path, body: &Value| post(&server, path, body).contains("x-assay-warning: a text starts with <");
-    assert!(warns("/get_reward", &query));
-    assert!(!warns("/get_reward?template=given", &query));
-    assert!(!warns("/get_reward", &json!({"query": ["<bos><start_of_turn>user\na"]})));
+    let text = json!({"input": query["query"]});
+    assert!(warns("/classify", &text));
+    assert!(!warns("/classify?template=given", &text));
+    assert!(!warns("/classify", &json!({"input": "<bos><start_of_turn>user\na"})));
 }
 
 #[test]

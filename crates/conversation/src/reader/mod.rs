@@ -58,7 +58,7 @@ pub use self::row::{JsonRow, Record, join_columns, split_columns, split_elements
 pub use self::row_reader::{ModelNeeds, RowReader};
 pub use self::rubric::{find_rubric, find_rubric_in, row_rubric};
 pub use self::scored::{OtherColumn, ScoredReading, StoredResult};
-pub use self::texts::find_response;
+pub use self::texts::{find_response, split_rollout};
 
 #[cfg(test)]
 mod tests;

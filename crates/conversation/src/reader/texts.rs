@@ -94,9 +94,15 @@ impl Input {
     }
 }
 
+/// Returns the whole prompt and the response of a text; `None` if the response cannot be found.
+pub fn split_rollout<'t>(text: &'t str, prompt: Option<&'t str>) -> Option<(&'t str, &'t str)> {
+    let SplitText { prompt, response, .. } = split_text(text, prompt, PolicyFormat::default()).ok()?;
+    Some((prompt, response))
+}
+
 /// Returns the response in a text of prompt and response, without its end token; `None` if it cannot be found.
 pub fn find_response<'t>(text: &'t str, prompt: &'t str) -> Option<&'t str> {
-    Some(strip_turn_end(split_text(text, Some(prompt), PolicyFormat::default()).ok()?.response))
+    Some(strip_turn_end(split_rollout(text, Some(prompt))?.1))
 }
 
 fn read_group(rendered_bytes: usize, prompt: &RowPrompt, responses: Vec<String>) -> Result<Input, ItemError> {

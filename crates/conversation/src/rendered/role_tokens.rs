@@ -15,7 +15,7 @@ pub(super) struct RoleTokenTemplate {
     closes: &'static [&'static str],
 }
 
-const DEEPSEEK_USER: &str = "<｜User｜>";
+pub(super) const DEEPSEEK_USER: &str = "<｜User｜>";
 const DEEPSEEK_ASSISTANT: &str = "<｜Assistant｜>";
 const DEEPSEEK: RoleTokenTemplate = RoleTokenTemplate {
     name: PolicyTemplate::DeepSeek,

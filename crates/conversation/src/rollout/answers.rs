@@ -16,6 +16,7 @@ pub fn drop_reasoning(input: &Input, format: PolicyFormat) -> Result<Input, Item
     let (messages, responses) = match &mut dropped.content {
         Content::Messages(messages) => (messages, &mut [][..]),
         Content::Group { prompt, responses } => (prompt, &mut responses[..]),
+        Content::Text(_) if input.start.is_completed || input.start.lacks_answer => return Ok(input.clone()),
         Content::Text(text) if text.split(EMPTY_REASONING).any(has_tags) => {
             return Err(ItemErrorKind::RenderedReasoning.into());
         }

@@ -22,6 +22,11 @@ pub(super) struct LackingFeatures {
 // === learning ===
 
 impl Encoder {
+    /// True if the template shows the definitions of tools.
+    pub fn shows_tools(&self) -> bool {
+        self.lacking.with_tools.is_some()
+    }
+
     pub(super) fn find_lacking_features(&self) -> LackingFeatures {
         let parameters =
             json!({"type": "object", "properties": {"x": {"type": "string", "description": "a"}}, "required": ["x"]});

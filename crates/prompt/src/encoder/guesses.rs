@@ -1,6 +1,6 @@
 //! Chooses the reading of an input that the template accepts, and names the guesses that only the model's tokens show.
 
-use conversation::{Content, Guess, Input, ItemError, Message, REASONING_TAGS, Role, Rollout, RolloutNotes};
+use conversation::{Content, Guess, Input, ItemError, Message, REASONING_TAGS, Role, Rollout, RolloutNotes, TextKind};
 
 use super::Encoder;
 use super::forged::any_text;
@@ -69,6 +69,9 @@ impl Encoder {
             None => RolloutNotes { guesses, ..RolloutNotes::default() },
         };
         options.messages.check_guesses(notes.guesses)?;
+        if input.start.lacks_answer {
+            notes.unread.insert(TextKind::NoAnswer);
+        }
 
         // never refused, because transformers gives such a text the same score
         if let Content::Text(text) = &input.content

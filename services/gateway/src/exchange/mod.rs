@@ -7,6 +7,7 @@
 //! | `address` | the options in the URL |
 //! | `params`, `scores` | the types that dialects and `request` pass to each other |
 //! | `fields`, `inputs`, `json` | the parts of bodies that dialects have in common |
+//! | `template`, `rollout` | texts that are already rendered, and the default reading of a trainer's text |
 //! | `label` | rubrics in the labels that trainers send |
 //! | `tei`, `tensors` | the bodies that have both an HTTP and a gRPC form |
 //! | `clients` | error responses |
@@ -19,6 +20,7 @@ mod json;
 mod label;
 mod params;
 mod request;
+mod rollout;
 mod scores;
 pub(crate) mod tei;
 mod template;

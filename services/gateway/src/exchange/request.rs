@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 use std::{iter, mem};
 
-use conversation::{Content, ErrorPath, Input, Message, RUBRIC_FIELD, ReadOptions};
+use conversation::{Content, ErrorPath, Input, ItemError, Message, RUBRIC_FIELD, ReadOptions, is_rendered};
 use proto::v1::ProblemCode;
 use protocol::ReadoutKind;
 use reward::{RequestOptions, RewardOptions};
@@ -29,10 +29,11 @@ use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
+use super::rollout::{is_own_prompt, read_rollout};
 use super::scores::{
     ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
 };
-use super::template::{Template, need_own_template, parse_foreign_rollout, reads_plain_text, warn_of_foreign_text};
+use super::template::{Template, need_own_template, reads_plain_text, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
 use crate::problem::Problem;
 use crate::scoring::{
@@ -228,6 +229,11 @@ impl DialectRequest {
         Ok(self.call_options(of_body)?.messages().reading())
     }
 
+    /// True if a chat template has rendered a prompt. The model's own template may have no special tokens.
+    pub(crate) fn is_rendered(&self, prompt: &str) -> Result<bool, Problem> {
+        Ok(is_rendered(prompt) || is_own_prompt(prompt, &self.reward()?.first_model().encoder))
+    }
+
     /// Returns the timeout that the client has chosen: that of the address, or else that of a header.
     fn chosen_timeout(&self) -> Result<Option<Duration>, Problem> {
         if let Some(seconds) = self.address()?.timeout {
@@ -303,13 +309,13 @@ impl DialectRequest {
         let may_miss_rubric = address.label.is_none() && fields.scorer().reads_rubrics() && fields.columns().is_empty();
         let label_warning = if may_miss_rubric { params.warn_of_labels() } else { None };
 
-        let template = self.choose_template(&chosen, &options, params.policy_prompts.is_some())?;
-        let template = self.apply_template(template, params, &options)?;
+        let has_rollouts = params.policy_prompts.is_some();
+        let template = self.apply_template(&chosen, params, &options)?;
         let list = &mut params.inputs.list;
 
         // an address with `template=given` has decided
-        let warning =
-            if address.template.is_none() { warn_of_foreign_text(options.reward().first_model(), list) } else { None };
+        let is_undecided = address.template.is_none() && !has_rollouts;
+        let warning = if is_undecided { warn_of_foreign_text(options.reward().first_model(), list) } else { None };
 
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {
@@ -322,28 +328,30 @@ impl DialectRequest {
         Ok(PreparedCall { caller, options, text_parameter, template, warning: warning.or(label_warning) })
     }
 
-    /// Reads the inputs under a template. Returns `own` also if a foreign rollout has needed it.
+    /// Reads the inputs under their template, and returns it. That is `own` also if one rollout has needed it.
     fn apply_template(
         &self,
-        template: Template,
+        chosen: &RewardOptions,
         params: &mut ScoreParams,
         options: &CallOptions,
     ) -> Result<Template, Problem> {
-        let is_undecided = template == Template::Given && self.address()?.template.is_none();
-        let parses_foreign = is_undecided && params.policy_prompts.is_some();
+        let has_rollouts = params.policy_prompts.is_some();
+        let asked = self.address()?.template;
+        let template = self.choose_template(asked, chosen, options, has_rollouts)?;
+        let reads_rollouts = has_rollouts && self.choose_template(None, chosen, options, true)? == Template::Given;
         let prompts = params.policy_prompts.take().unwrap_or_default();
         let Inputs { list, field, is_list } = &mut params.inputs;
 
         let mut used = template;
         for (index, input) in list.iter_mut().enumerate() {
             let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
-            if parses_foreign && let Some(parsed) = parse_foreign_rollout(input, prompt, options) {
-                *input = parsed;
-                used = Template::Own;
-                continue;
-            }
             let path = || error_path(field, is_list.then_some(index), &ErrorPath::default());
-            template.apply(input, prompt, options).map_err(|error| Problem::from(&error.kind.at(path())))?;
+            let locate = |error: ItemError| Problem::from(&error.kind.at(path()));
+            if !reads_rollouts {
+                template.apply(input, prompt, options).map_err(locate)?;
+            } else if read_rollout(input, prompt, asked, options).map_err(locate)? == Template::Own {
+                used = Template::Own;
+            }
         }
         Ok(used)
     }
@@ -351,6 +359,7 @@ impl DialectRequest {
     /// Returns the template that the model needs, or that the address or the settings choose.
     fn choose_template(
         &self,
+        asked: Option<Template>,
         chosen: &RewardOptions,
         options: &CallOptions,
         has_rollouts: bool,
@@ -360,7 +369,7 @@ impl DialectRequest {
         let is_listed = self.state.dialects.own_template.iter().any(|name| name == self.dialect);
         let is_own_by_default = is_listed || (has_rollouts && reads_plain_text(options));
 
-        match self.address()?.template {
+        match asked {
             _ if options.reward().fields.rules.needs_messages() => Ok(Template::Own),
             Some(Template::Given) if needs_own => Err(Problem::bad_request(
                 "address",

@@ -54,24 +54,6 @@ impl Template {
     }
 }
 
-/// Returns the messages of a rollout whose template the model does not know; `None` for any other input, and if the text
-/// cannot be parsed or rendered again. `prompt` is the start of the text, if the trainer has sent that apart.
-pub(super) fn parse_foreign_rollout(input: &Input, prompt: Option<&str>, options: &CallOptions) -> Option<Input> {
-    let Content::Text(text) = &input.content else { return None };
-    let encoder = &options.reward().first_model().encoder;
-    // a response must not choose its reading by writing a marker
-    encoder.foreign_marker(prompt.filter(|prompt| !prompt.is_empty() && text.starts_with(prompt)).unwrap_or(text))?;
-
-    let messages = options.messages();
-    let mut parsed = Input::from_rendered(text, prompt, messages.reading().with_whole_responses()).ok()?;
-    // these readings would have the policy's markers in one message
-    parsed.fallback = None;
-    if parsed.guesses_of(0).contains(Guess::PromptText) {
-        return None;
-    }
-    encoder.can_render(&parsed, &prompt::Options { messages, ..prompt::Options::default() }).then_some(parsed)
-}
-
 /// True for options that have no effect on a text that is scored as it is.
 pub(super) fn need_own_template(options: MessageOptions) -> bool {
     options.is_strict() || options.reading().format.is_declared() || options.system_message == Some(SystemMessage::Omit)

@@ -106,6 +106,7 @@ fn discard_empty_answers(
             let is_discarded = match content.whole_episode(conversation, format) {
                 Some(rollout) if has_substitute => rollout.has_given_up(drops_reasoning),
                 Some(rollout) => rollout.is_empty_after_reasoning(drops_reasoning),
+                None if content.start.lacks_answer => has_substitute,
                 None => drops_reasoning,
             };
             if is_discarded {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use conversation::{Input, TemplateVariables, find_rubric, is_rendered};
+use conversation::{Input, TemplateVariables, find_rubric};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ impl ScoreBody for Sample {
     fn take_params(&mut self, request: &DialectRequest) -> Result<ScoreParams, Problem> {
         let response = std::mem::take(&mut self.response);
         let input = match &self.prompt {
-            Value::String(prompt) if is_rendered(prompt) => Input::text(format!("{prompt}{response}")),
+            Value::String(prompt) if request.is_rendered(prompt)? => Input::text(format!("{prompt}{response}")),
             _ => {
                 let row = json!({ "tools": self.metadata["tools"] });
                 let variables = TemplateVariables::from_fields(|name| Ok(row[name].clone()));

@@ -1,0 +1,134 @@
+//! Recognizes a trainer's text that is in the model's own template, and completes it. Samples show what the template
+//! writes around the messages:
+//!
+//! ```text
+//! head  question  header  (empty reasoning)  answer  ending
+//! ```
+//!
+//! Such a text is not parsed, because the parser drops default system prompts, and knows only a few templates.
+
+use conversation::{
+    Input, ItemError, ReadOptions, ResponseStart, drop_reasoning, strip_response_end, strip_start_tokens,
+};
+use jinja::is_space;
+use serde_json::{Map, Value, json};
+
+use crate::template::ChatTemplate;
+
+// the texts of the samples
+const SYSTEM: &str = "sample-system";
+const QUESTION: &str = "sample-question";
+const ANSWER: &str = "sample-answer";
+
+const THINK_OPEN: &str = "<think>";
+const THINK_CLOSE: &str = "</think>";
+
+/// The texts that a model's chat template writes around the messages.
+#[derive(Debug, Clone)]
+pub struct OwnTemplate {
+    /// The text before the first message, without BOS: before a question, and before a system message if it shows one.
+    heads: Vec<String>,
+    /// The text from a question to its answer.
+    header: String,
+    /// The empty block that it writes before a last answer without reasoning, as Qwen3's does.
+    empty_reasoning: String,
+    /// The text after the last answer. The model was trained to give its score there.
+    ending: String,
+    /// True if it removes the whitespace around an answer.
+    trims: bool,
+}
+
+impl OwnTemplate {
+    /// Renders the samples. Returns `None` if the template refuses a question with its answer, or marks no turns.
+    pub(crate) fn new(template: &ChatTemplate) -> Option<Self> {
+        let without_bos = Map::from_iter([("bos_token".to_owned(), Value::from(""))]);
+        let messages = [("system", SYSTEM), ("user", QUESTION), ("assistant", &format!("{ANSWER}\t"))]
+            .map(|(role, content)| json!({"role": role, "content": content}));
+        let sample = template.render_with(&messages[1..], &without_bos).ok()?;
+        let with_system = template.render_with(&messages, &without_bos).unwrap_or_default();
+
+        let (head, rest) = sample.split_once(QUESTION)?;
+        let (between, ending) = rest.split_once(ANSWER)?;
+        let (header, empty_reasoning) = between.split_at(between.find(THINK_OPEN).unwrap_or(between.len()));
+        let heads = [Some(head), with_system.split_once(SYSTEM).map(|(head, _)| head)];
+        (!header.trim().is_empty()).then(|| Self {
+            heads: heads.into_iter().flatten().map(|head| strip_start_tokens(head).to_owned()).collect(),
+            header: header.to_owned(),
+            empty_reasoning: empty_reasoning.to_owned(),
+            ending: ending.trim_start_matches('\t').to_owned(),
+            trims: !ending.starts_with('\t'),
+        })
+    }
+
+    /// Splits a text after the first header.
+    pub fn split<'t>(&self, text: &'t str) -> Option<(&'t str, &'t str)> {
+        Some(text.split_at(text.find(self.bare_header())? + self.bare_header().len()))
+    }
+
+    /// True if a text begins a prompt in this template. It need not reach the assistant's turn.
+    pub fn begins(&self, text: &str) -> bool {
+        self.heads.iter().any(|head| !head.is_empty() && strip_start_tokens(text).starts_with(head))
+    }
+
+    /// True if a prompt has the lines of a head, and ends in an open answer. Dates may differ, and tools may come between
+    /// the lines.
+    ///
+    /// So a prompt of Llama 3 is not in the template of Llama 3.1, which always writes a system turn with dates.
+    pub fn has_rendered(&self, prompt: &str) -> bool {
+        let starts_value = |next: char| next == ':' || next.is_ascii_digit();
+        let has_line = |line: &str| prompt.contains(line.split(starts_value).next().unwrap_or_default().trim_end());
+        let Some((_, prefill)) = prompt.rsplit_once(self.bare_header()) else { return false };
+        let is_open = self.ending.trim().is_empty() || !prefill.contains(self.ending.trim());
+        is_open && self.heads.iter().any(|head| head.lines().all(has_line))
+    }
+
+    /// Returns the text of a rollout, with its last answer as the template ends it. All other turns keep their tokens,
+    /// except for reasoning that the options drop.
+    ///
+    /// # Errors
+    /// If the reasoning cannot be dropped.
+    pub fn complete(&self, prompt: &str, response: &str, options: ReadOptions) -> Result<Input, ItemError> {
+        let text = [prompt, self.strip_ending(response)].concat();
+        let mut pieces = text.split(self.bare_header());
+        let mut text = pieces.next().unwrap_or_default().to_owned();
+        let spaces = &self.header[self.bare_header().len()..];
+        let turns = pieces.map(|turn| turn.strip_prefix(spaces).unwrap_or(turn).to_owned());
+
+        let mut turns = Input::group(Vec::new(), turns.collect());
+        let last = turns.conversation_count().saturating_sub(1);
+        // in an episode, an earlier turn may have done the work
+        let lacks_answer = !response.contains(self.bare_header())
+            && turns.rollout(last, options.format).is_some_and(|turn| turn.has_given_up(options.drops_reasoning));
+        if options.drops_reasoning {
+            turns = drop_reasoning(&turns, options.format)?;
+        }
+
+        for (index, turn) in (0..=last).flat_map(|index| turns.conversation(index)).enumerate() {
+            text += &self.header;
+            if index < last {
+                text += turn.text();
+            } else {
+                text += &self.last_turn(turn.text());
+            }
+        }
+        let start = ResponseStart { is_completed: true, lacks_answer, ..ResponseStart::default() };
+        Ok(Input { guesses: vec![turns.guesses_of(last)], start, ..Input::text(text) })
+    }
+
+    /// Returns the header without its last spaces, which a policy's first token may hold.
+    fn bare_header(&self) -> &str {
+        self.header.trim_end_matches(' ')
+    }
+
+    /// Removes the template's ending from a response, or else the token at which the policy has stopped.
+    fn strip_ending<'t>(&self, response: &'t str) -> &'t str {
+        let mut endings = [&self.ending, self.ending.trim()].into_iter().filter(|ending| !ending.is_empty());
+        endings.find_map(|ending| response.strip_suffix(ending)).unwrap_or_else(|| strip_response_end(response))
+    }
+
+    fn last_turn(&self, answer: &str) -> String {
+        let has_reasoning = answer.trim_start().starts_with(THINK_OPEN) || answer.contains(THINK_CLOSE);
+        let reasoning = if has_reasoning { "" } else { &self.empty_reasoning };
+        [reasoning, if self.trims { answer.trim_matches(is_space) } else { answer }, &self.ending].concat()
+    }
+}

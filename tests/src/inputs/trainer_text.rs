@@ -1,0 +1,187 @@
+//! Tests the texts of OpenRLHF, slime and LLaMA-Factory, under default settings.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use tests::{golden, repo_root};
+
+use crate::support::folder::ModelFolder;
+use crate::support::http::{header, post, post_with_head};
+use crate::support::up::UpServer;
+
+const CHATML: &str = "<|im_start|>user\nWhat is 12 - 4?<|im_end|>\n<|im_start|>assistant\n";
+const SYSTEM: &str = "<|im_start|>system\nBe brief.<|im_end|>\n";
+const TOOLS: &str = "\n\n# Tools\n\n<tools>\n{\"name\": \"less\"}\n</tools>";
+const GEMMA: &str = "<start_of_turn>user\nWhat is 12 - 4?<end_of_turn>\n<start_of_turn>model\n";
+
+/// Returns the path, the body and the place of the reward for OpenRLHF, slime and LLaMA-Factory.
+fn requests(prompt: &str, response: &str) -> [(&'static str, Value, &'static str); 3] {
+    let text = format!("{prompt}{response}");
+    [
+        ("/get_reward", json!({"query": [text], "prompts": [prompt]}), "/rewards/0"),
+        ("/slime/reward", json!({"prompt": prompt, "response": response}), ""),
+        ("/v1/score/evaluation", json!({"messages": [text]}), "/scores/0"),
+    ]
+}
+
+fn rewards(up: &UpServer, query: &str, prompt: &str, response: &str) -> [Value; 3] {
+    requests(prompt, response).map(|(path, body, pointer)| {
+        let (status, answer) = post(&up.endpoint, &format!("{path}?{query}"), &body);
+        assert_eq!(status, 200, "{path} {body}: {answer}");
+        answer.pointer(pointer).unwrap().clone()
+    })
+}
+
+fn of_messages(up: &UpServer, response: &str) -> [Value; 3] {
+    let (_, reward) = post(&up.endpoint, "/slime/reward", &json!({"prompt": "What is 12 - 4?", "response": response}));
+    [reward.clone(), reward.clone(), reward]
+}
+
+#[test]
+fn a_foreign_text_gets_the_score_of_its_messages_with_the_response_as_one_turn() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let episode = "16.<|im_end|>\n<|im_start|>user\nAgain?<|im_end|>\n<|im_start|>assistant\n8.";
+    for response in ["It is 8.", episode, "16.<end_of_turn>\n<start_of_turn>model\n8."] {
+        assert_eq!(rewards(&up, "", CHATML, &format!("{response}<|im_end|>")), of_messages(&up, response));
+    }
+
+    assert_ne!(rewards(&up, "template=given", CHATML, "It is 8.<|im_end|>"), of_messages(&up, "It is 8."));
+    let (head, _) = post_with_head(&up.endpoint, "/get_reward", &json!({"query": [format!("{CHATML}It is 8.")]}));
+    assert_eq!(
+        (header(&head, "x-assay-template"), header(&head, "x-assay-guesses")),
+        (Some("own"), Some("prompt_turns"))
+    );
+}
+
+#[test]
+fn a_text_in_the_own_template_gets_its_ending() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    for end in ["", "<end_of_turn>", "<end_of_turn>\n", " \n<end_of_turn>\n<eos>", "<eos><pad>"] {
+        assert_eq!(rewards(&up, "", GEMMA, &format!("It is 8.{end}")), of_messages(&up, "It is 8."), "{end:?}");
+    }
+    assert_ne!(rewards(&up, "template=given", GEMMA, "It is 8.<end_of_turn>"), of_messages(&up, "It is 8."));
+
+    // OpenRLHF cuts the start of a long prompt
+    let cut = json!({"query": [format!("{}It is 8.", &GEMMA[25..])], "prompts": [GEMMA]});
+    assert_eq!(post(&up.endpoint, "/get_reward", &cut).1["rewards"][0], of_messages(&up, "It is 8.")[0]);
+}
+
+#[test]
+fn a_text_in_the_own_template_keeps_its_tokens_and_guesses() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    let prompt = format!("<|im_start|>system\nYou are a helpful assistant.{TOOLS}<|im_end|>\n{CHATML}");
+    let call = "<tool_call>{}</tool_call><|im_end|>\n<|im_start|>user\n8<|im_end|>\n<|im_start|>assistant\n";
+    for response in ["<think>Hm.</think> 8", "<think>\nHm, so", &format!("{call}<think>\nHm.\n</think>\n\n8")] {
+        let ended = format!("{response}<|im_end|>\n");
+        assert_eq!(rewards(&up, "", &prompt, response), rewards(&up, "template=given", &prompt, &ended));
+    }
+
+    let episode = json!({"prompt": prompt, "response": format!("{call}8")});
+    let (head, _) = post_with_head(&up.endpoint, "/slime/reward", &episode);
+    assert_eq!(
+        (header(&head, "x-assay-template"), header(&head, "x-assay-guesses")),
+        (Some("given"), Some("control_token"))
+    );
+}
+
+#[test]
+fn an_own_template_needs_no_parser() {
+    let beaver = repo_root().join("docs/templates/beaver.jinja");
+    let up = UpServer::start(&golden("llama-sharded"), &["--chat-template", beaver.to_str().unwrap()]);
+    let prompt = "BEGINNING OF CONVERSATION: USER: What is 12 - 4? ASSISTANT:";
+    for response in ["It is 8.", "It is 8.<|eot_id|>"] {
+        assert_eq!(rewards(&up, "", prompt, response), of_messages(&up, "It is 8."));
+    }
+    assert_eq!(rewards(&up, "reasoning=drop", prompt, "<think>Hm.</think>It is 8."), of_messages(&up, "It is 8."));
+
+    let cut = json!({"messages": ["BEGINNING OF CONVERSATION: USER: What is"]});
+    assert_eq!(post(&up.endpoint, "/v1/score/evaluation?missing=-50", &cut).1["scores"][0], -50.0);
+}
+
+#[test]
+fn a_completed_text_gets_no_end_token_that_its_messages_lack() {
+    let model = ModelFolder::copy_golden("gemma2-v5");
+    let mut tokenizer: Value = fs::read_to_string(model.path().join("tokenizer.json")).unwrap().parse().unwrap();
+    let processor = &mut tokenizer["post_processor"];
+    processor["single"].as_array_mut().unwrap().push(json!({"SpecialToken": {"id": "<eos>", "type_id": 0}}));
+    processor["special_tokens"]["<eos>"] = json!({"id": "<eos>", "ids": [1], "tokens": ["<eos>"]});
+    let model = model.write("tokenizer.json", tokenizer.to_string());
+
+    let up = UpServer::start(model.path(), &[]);
+    assert_eq!(rewards(&up, "", GEMMA, "It is 8."), of_messages(&up, "It is 8."));
+    assert_ne!(rewards(&up, "template=given", GEMMA, "It is 8.<end_of_turn>\n"), of_messages(&up, "It is 8."));
+}
+
+#[test]
+fn a_prompt_that_the_model_cannot_read_gets_an_error_that_names_the_setting() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let with_tools = format!("<|im_start|>system\nBe brief.{TOOLS}<|im_end|>\n{CHATML}");
+    let cases = [
+        ("missing=-50", format!("{SYSTEM}{CHATML}"), "set system_message"),
+        ("template=own", format!("{SYSTEM}{CHATML}"), "set system_message"),
+        ("system_message=join", with_tools, "does not read tools: name the policy"),
+        ("missing=-50", "<|start|>user<|message|>Why?<|end|><|start|>assistant".to_owned(), "name the policy"),
+        (
+            "missing=-50",
+            "<|im_start|>user<|im_sep|>Why?<|im_end|><|im_start|>assistant<|im_sep|>".to_owned(),
+            "name the policy",
+        ),
+    ];
+    for (query, prompt, words) in cases {
+        for (path, body, _) in requests(&prompt, "") {
+            let (status, answer) = post(&up.endpoint, &format!("{path}?{query}"), &body);
+            let message = answer.to_string();
+            assert!(status == 400 && message.contains(words) && !message.contains("template=own"), "{body}: {answer}");
+        }
+        rewards(&up, "template=given", &prompt, "8");
+    }
+}
+
+#[test]
+fn a_plain_prompt_is_one_message_whatever_the_response_is() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    for response in ["It is 8.<|endoftext|>", "8<|im_start|>assistant\n8", &format!("{GEMMA}8"), "<|start|>assistant"] {
+        let [(path, body, pointer), ..] = requests("What is 12 - 4?", response);
+        assert_eq!(post(&up.endpoint, path, &body).1.pointer(pointer), Some(&of_messages(&up, response)[0]));
+    }
+
+    let quoted = format!("Explain this: {CHATML}8<|im_end|> and {GEMMA}8<end_of_turn>");
+    let (head, _) = post_with_head(&up.endpoint, "/slime/reward", &json!({"prompt": quoted, "response": "No."}));
+    assert_eq!(header(&head, "x-assay-guesses"), Some("prompt_text"));
+
+    let (status, answer) = post(&up.endpoint, "/v1/score/evaluation", &json!({"messages": ["What is 12 - 4? 8"]}));
+    assert!(status == 400 && answer.to_string().contains("add template=given"), "{answer}");
+}
+
+#[test]
+fn a_prompt_that_llama_factory_has_cut_is_no_error() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let cuts =
+        [(&CHATML[..24], Some("foreign_template")), (&SYSTEM[..22], Some("foreign_template")), (&GEMMA[..27], None)];
+    for (prompt, guess) in cuts {
+        let body = json!({"messages": [format!("{prompt} it?<think><|im_start|>x<|im_end|>")]});
+        let ask = |query: &str| post_with_head(&up.endpoint, &format!("/v1/score/evaluation?{query}"), &body);
+
+        let (head, answer) = ask("");
+        assert_eq!(answer["scores"], ask("template=given").1["scores"]);
+        assert_eq!(header(&head, "x-assay-guesses"), guess);
+        assert_eq!(ask("missing=-50&reasoning=drop").1["scores"], json!([-50.0]));
+    }
+}
+
+#[test]
+fn a_model_without_a_template_scores_a_text_that_it_cannot_read_as_messages() {
+    let up = UpServer::start(&golden("encoders/bert"), &[]);
+    assert_eq!(rewards(&up, "", CHATML, "8."), rewards(&up, "template=given", CHATML, "8."));
+}
+
+#[test]
+fn markers_that_the_template_builds_from_roles_are_not_foreign() {
+    let template = "{% for it in messages %}{{ '<|' + it.role + '|>\n' + it.content + eos_token + '\n' }}{% endfor %}";
+    let model = ModelFolder::copy_golden("gemma2-v5").write("chat_template.jinja", template);
+    let up = UpServer::start(model.path(), &[]);
+
+    let (head, _) =
+        post_with_head(&up.endpoint, "/get_reward", &json!({"query": ["<|user|>\nHi<eos>\n<|assistant|>\n8"]}));
+    assert_eq!((header(&head, "x-assay-template"), header(&head, "x-assay-warning")), (Some("given"), None));
+}

@@ -323,7 +323,14 @@ tests:
       - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="different_clocks",subject="gateway c"}', values: "_x10 1x10 stale"}
       - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="full_entry",subject="key ppo"}', values: "_x10 1x10 stale"}
       - {series: 'assay_gateway_warning{namespace="lab",instance="b",kind="full_entry",subject="key ppo"}', values: "_x10 1x10 stale"}
+      - {series: 'assay_gateway_warning{namespace="lab",instance="a",kind="refused_rollouts",subject="quality for the tenant ppo"}', values: "_x10 1x10 stale"}
     alert_rule_test:
+      - eval_time: 19m
+        alertname: AssayRefusesRollouts
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: lab, subject: quality for the tenant ppo}
+            exp_annotations: {summary: The reward quality for the tenant ppo cannot read a trainer's rollouts, runbook: docs/runbook.md#assayrefusesrollouts}
+      - {eval_time: 23m, alertname: AssayRefusesRollouts}
       - eval_time: 19m
         alertname: AssayLimitsEntryIsFull
         exp_alerts:

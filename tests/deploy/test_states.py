@@ -365,6 +365,21 @@ def full_entry(cluster: Cluster) -> Iterator[str]:
     yield "mended"
 
 
+def refused_rollouts(cluster: Cluster) -> Iterator[str]:
+    rollout = {"prompt": "<|start|>user<|message|>Why?<|end|><|start|>assistant", "response": "8", "label": {"right": 1}}
+    for gateway in cluster.gateways:
+        with pytest.raises(urllib.error.HTTPError, match="400"):
+            cluster.get(gateway, "/slime/reward", rollout)
+    yield "wrong"
+
+    # as after an edit of the reward file
+    for gateway in cluster.gateways:
+        cluster.stop(gateway)
+        cluster.start(gateway)
+    cluster.until_ready()
+    yield "mended"
+
+
 def low_budget(cluster: Cluster) -> Iterator[str]:
     key = cluster.create_key("small", "--budget=290/month")
     until(lambda: cluster.assay("status", key=key).returncode == 0)
@@ -403,6 +418,7 @@ STATES = [
     State(stopped_key, "the key pinned of the tenant pinned gets no scores", "AssayPinnedKeyIsStopped"),
     State(early_clock, "ahead of this gateway's", "AssayClocksDiffer"),
     State(full_entry, "the limits of the key crowded is full", "AssayLimitsEntryIsFull"),
+    State(refused_rollouts, "that Assay knows: name the policy", "AssayRefusesRollouts"),
     State(low_budget, "the budget of the key small has only 20 of 290 tokens left", "AssayBudgetRunsOut"),
     State(low_budget_until_revocation, "the budget of the tenant small has only 20", "AssayBudgetRunsOut"),
 ]

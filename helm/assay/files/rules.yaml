@@ -169,6 +169,13 @@ groups:
         annotations:
           summary: Too many gateways share the limits of the {{ $labels.subject }}
           runbook: docs/runbook.md#assaylimitsentryisfull
+      - alert: AssayRefusesRollouts
+        expr: max by (namespace, subject) (assay_gateway_warning{kind="refused_rollouts"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The reward {{ $labels.subject }} cannot read a trainer's rollouts
+          runbook: docs/runbook.md#assayrefusesrollouts
       - alert: AssayEpochsEnd
         expr: sum by (namespace, replica) (increase(assay_shard_epochs_ended_total[30m])) > 2
         labels: {severity: warning}

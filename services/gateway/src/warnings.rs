@@ -1,7 +1,8 @@
 //! The warnings of a gateway that are about no single run. `assay status`, `assay check`, the page, the log and the alerts
 //! all take them from here.
 //!
-//! Each follows from the present state, so it ends with its cause. Every key may read the messages, so they name no path.
+//! Each follows from the present state, so it ends with its cause. Only that of refused rollouts stays for a
+//! while. Every key may read the messages, so they name no path.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,6 +43,7 @@ impl WarningSources<'_> {
     pub(crate) fn warnings(&self, is_visible: impl Fn(&str) -> bool) -> Vec<Warning> {
         let mut warnings = warn_of_weights(self.replicas, self.facts);
         warnings.extend(self.rewards.iter().flat_map(|reward| reward.stale_calibrations()));
+        warnings.extend(self.rewards.iter().flat_map(|reward| reward.refused_rollouts.warnings(&is_visible)));
         if self.accounts.has_invalid_keys() {
             warnings.push(warn_of_invalid_keys());
         }
@@ -161,8 +163,8 @@ impl WarningReporter {
     /// Takes the current warnings in place of the earlier ones.
     pub(crate) fn report(&mut self, warnings: Vec<Warning>) {
         for warning in Warning::begun(&self.reported, &warnings) {
-            // a reward logs this itself as soon as it has weights, because a short command ends before any report
-            if warning.kind() != WarningKind::StaleCalibration {
+            // a reward logs these itself at once, because a short command ends before any report
+            if !matches!(warning.kind(), WarningKind::StaleCalibration | WarningKind::RefusedRollouts) {
                 tracing::warn!("{}", warning.message);
             }
         }

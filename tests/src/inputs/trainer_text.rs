@@ -1,10 +1,12 @@
 //! Tests the texts of OpenRLHF, slime and LLaMA-Factory, under default settings.
 
 use std::fs;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tests::{golden, repo_root};
 
+use crate::support::assay::assay;
 use crate::support::folder::ModelFolder;
 use crate::support::http::{header, post, post_with_head};
 use crate::support::up::UpServer;
@@ -184,4 +186,21 @@ fn markers_that_the_template_builds_from_roles_are_not_foreign() {
     let (head, _) =
         post_with_head(&up.endpoint, "/get_reward", &json!({"query": ["<|user|>\nHi<eos>\n<|assistant|>\n8"]}));
     assert_eq!((header(&head, "x-assay-template"), header(&head, "x-assay-warning")), (Some("given"), None));
+}
+
+#[test]
+fn the_log_and_the_status_have_the_error_that_a_trainer_hides() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let status = || assay(&["status", "--endpoint", &up.endpoint], b"").stdout;
+    let with_system = json!({"messages": [{"role": "system", "content": "a"}, {"role": "assistant", "content": "a"}]});
+    assert_eq!(post(&up.endpoint, "/classify", &with_system).0, 400);
+    assert!(!status().contains("WARNING"));
+
+    for (prompt, words) in
+        [(format!("{SYSTEM}{CHATML}"), "set system_message"), ("Why?".to_owned(), "add template=given")]
+    {
+        assert_eq!(post(&up.endpoint, "/v1/score/evaluation", &json!({"messages": [prompt]})).0, 400);
+        assert!(status().lines().any(|line| line.starts_with("WARNING") && line.contains(words)), "{}", status());
+        while !up.log.recv_timeout(Duration::from_secs(60)).unwrap().contains(words) {}
+    }
 }

@@ -147,6 +147,7 @@ fn hint(warning: &Warning) -> &'static str {
         WarningKind::LowBudget => "docs/runbook.md#assaybudgetrunsout",
         WarningKind::DifferentClocks => "docs/runbook.md#assayclocksdiffer",
         WarningKind::FullEntry => "docs/runbook.md#assaylimitsentryisfull",
+        WarningKind::RefusedRollouts => "docs/runbook.md#assayrefusesrollouts",
         WarningKind::TooManyRuns => "docs/reference/runs.md#names-of-runs",
         WarningKind::Unspecified => "docs/runbook.md",
     }

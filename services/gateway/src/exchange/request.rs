@@ -139,7 +139,16 @@ impl DialectRequest {
             return self.tokenize(params).await.map(format);
         }
 
-        let mut scores = self.score(params).await?;
+        let has_rollouts = params.policy_prompts.is_some();
+        let result = self.score(params).await;
+        if has_rollouts
+            && let Err(problem) = &result
+            && let (Ok(reward), Ok(caller)) = (self.reward(), self.caller())
+        {
+            reward.refused_rollouts.record(&reward.name, &caller.tenant, problem);
+        }
+
+        let mut scores = result?;
         let headers = mem::take(&mut scores.headers);
         Ok((headers, Json(body.into_response(scores))).into_response())
     }

@@ -27,6 +27,7 @@
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
 //! | `reward_pin`, `stopped_keys` | keys that accept only one reward, and those that accept nothing that is served |
 //! | `substitute` | the reward of a response without a score |
+//! | `refused_rollouts` | the errors that trainers hide, for the log and the status |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
 //! | `tokenize`, `truncate` | calls that need only the tokenizer |
 //! | `watch`, `sample_row` | add an answered call to the statistics and the samples of its run |
@@ -56,6 +57,7 @@ mod model_options;
 mod named_reward;
 mod options;
 mod readout;
+mod refused_rollouts;
 mod renewed_call;
 mod reservation;
 mod reward_pin;

@@ -17,6 +17,7 @@ use super::answer::{Answer, Blame, RawAnswers};
 use super::blame::fallback_reason;
 use super::input::ScoreInput;
 use super::options::CallOptions;
+use super::refused_rollouts::RESPONSE_QUOTE;
 use crate::problem::Problem;
 
 /// Maximum size of the end of a response that an error quotes.
@@ -169,5 +170,5 @@ fn quote_response(input: &Input, index: usize) -> String {
     };
     let Some(text) = text else { return String::new() };
     let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_QUOTED_BYTES));
-    format!("the response ends with {:?}; ", &text[start..])
+    format!("{RESPONSE_QUOTE}{:?}; ", &text[start..])
 }

@@ -1,7 +1,7 @@
 // The health of the cluster: the number of ready replicas and the worst warning in the header, and all warnings in a list.
 
 // Warnings of these kinds mean wrong rewards or refused calls.
-const GRAVE_KINDS = ["missed_answers", "divergence", "stopped_key", "invalid_keys"];
+const GRAVE_KINDS = ["missed_answers", "divergence", "stopped_key", "invalid_keys", "refused_rollouts"];
 
 const isDown = (replica) => COLOURS[replica.state] === "bad";
 // A replica on standby holds another version, and is no part of the fleet that serves.

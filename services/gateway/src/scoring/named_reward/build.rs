@@ -13,6 +13,7 @@ use crate::row_rules::RowRules;
 use crate::scoring::fields::FieldReader;
 use crate::scoring::input::RewardMember;
 use crate::scoring::model::Model;
+use crate::scoring::refused_rollouts::RefusedRollouts;
 
 /// Returns all rewards by name: one for each model, and those with parts.
 pub(crate) fn name_rewards(
@@ -47,6 +48,7 @@ fn with_model(model: &Arc<Model>, fields: FieldReader, checks: Vec<ModelCheck>) 
         whole: None,
         served_digest: Mutex::default(),
         last_digest: Mutex::default(),
+        refused_rollouts: RefusedRollouts::default(),
         scoring: Scoring::Single(Arc::clone(model)),
         fields: fields.with_checks(&model.definition, checks.iter().map(|check| &*check.model)),
         checks,
@@ -89,6 +91,7 @@ fn of_file(spec: &RewardSpec, all: &[Arc<Model>], options: &ServiceOptions) -> R
         whole: None,
         served_digest: Mutex::default(),
         last_digest: Mutex::default(),
+        refused_rollouts: RefusedRollouts::default(),
         scoring: Scoring::Parts { combination: combination.clone(), models },
         checks,
         fields,

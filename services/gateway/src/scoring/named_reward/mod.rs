@@ -18,6 +18,7 @@ pub(crate) use self::listing::ModelListing;
 use super::backend::Backend;
 use super::fields::FieldReader;
 use super::model::Model;
+use super::refused_rollouts::RefusedRollouts;
 use crate::problem::Problem;
 
 /// Anything that a call can name.
@@ -40,6 +41,7 @@ pub(crate) struct NamedReward {
     pub(super) scoring: Scoring,
     pub(super) checks: Vec<ModelCheck>,
     pub(crate) fields: FieldReader,
+    pub(crate) refused_rollouts: RefusedRollouts,
 }
 
 /// The digest of the scores with some options and weights.

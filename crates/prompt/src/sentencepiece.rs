@@ -117,6 +117,7 @@ const MAX_PIECE_BYTES: usize = 2048;
 pub fn convert_sentencepiece(sources: Sources) -> Result<Sources, Error> {
     let config = Config::new(&Sources {
         tokenizer_config: sources.tokenizer_config.clone(),
+        special_tokens_map: sources.special_tokens_map.clone(),
         model_config: sources.model_config.clone(),
         ..Sources::default()
     })?;

@@ -211,3 +211,20 @@ fn fuzz_sentencepiece_models() {
         }
     });
 }
+
+#[test]
+fn the_map_of_special_tokens_names_the_bos_token() {
+    let map = Some(json!({"bos_token": "</s>"}).to_string().into_bytes());
+    let first_piece = |config: Value| {
+        let files = Sources { special_tokens_map: map.clone(), ..sources(&llama_model().encode_to_vec(), &config) };
+        let encoder = Encoder::new(&convert_sentencepiece(files).unwrap()).unwrap();
+        encoder.token(ids(&encoder, "the")[0]).unwrap()
+    };
+
+    // fine-tunes in Alpaca's style, and early conversions of Llama
+    for bos in ["<s>", ""] {
+        assert_eq!(first_piece(json!({"tokenizer_class": "LlamaTokenizer", "bos_token": bos})), "</s>");
+    }
+    // transformers reads the map only without this field
+    assert_eq!(first_piece(json!({"tokenizer_class": "LlamaTokenizer", "added_tokens_decoder": {}})), "<s>");
+}

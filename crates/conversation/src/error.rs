@@ -97,8 +97,8 @@ pub enum ItemErrorKind {
     NoTemplate,
     /// The input is a conversation, and nothing says which of its texts an encoder model should read.
     #[error(
-        "the model has several labels, and its files do not say what it reads of a conversation: set encoder_input \
-         (--encoder-input) to response for toxicity or sentiment, to pair for entailment, or to joined"
+        "the model's files do not say what it reads of a conversation: set encoder_input (--encoder-input) as in its \
+         training, to response for toxicity or sentiment, to pair for entailment or relevance, or to joined"
     )]
     NoEncoderInput,
     /// The template refused the conversation with `raise_exception`.

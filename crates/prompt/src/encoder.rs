@@ -293,6 +293,12 @@ impl Encoder {
         self.layout
     }
 
+    /// Returns true if TRL has trained the model on its user's own token ids, of which no file tells the layout. TRL fails
+    /// on texts if the tokenizer has no EOS.
+    pub fn is_trained_on_ids(&self) -> bool {
+        self.layout == Layout::JoinedWithEos && self.pair_layout.as_ref().is_some_and(|layout| layout.eos.is_none())
+    }
+
     /// Returns a marker of the chat template that has rendered a text, if the model does not know that template.
     pub fn foreign_marker<'t>(&self, text: &'t str) -> Option<&'t str> {
         let marker = template_marker(text)?;
@@ -540,7 +546,9 @@ impl Encoder {
     /// Refuses a conversation of which nobody has said what the model should read.
     fn check_layout(&self, input: &Input, options: &Options) -> Result<(), ItemError> {
         let is_conversation = input.has_messages() && !input.start.is_pair;
-        if self.layout == Layout::ExplicitPair && is_conversation && !options.is_literal {
+        let is_undecided = (self.layout == Layout::ExplicitPair && is_conversation)
+            || (self.is_trained_on_ids() && input.has_messages());
+        if is_undecided && !options.is_literal {
             return Err(ItemErrorKind::NoEncoderInput.into());
         }
         Ok(())

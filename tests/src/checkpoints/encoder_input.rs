@@ -117,9 +117,25 @@ fn an_encoder_from_trl_reads_the_tokens_of_its_training() {
         let truncated = ids(&model, &["--max-length", "6", "--truncation", "right"], row.clone());
         assert_eq!(truncated, [&trained_on[..4], &trained_on[trained_on.len() - 2..]].concat());
     }
+}
 
-    let without_eos = copy("bert").write("training_args.bin", TRL_ARGUMENTS);
-    assert_eq!(without_eos.score(&[]), copy("bert").score(&JOINED));
+#[test]
+fn an_encoder_from_trl_without_eos_needs_the_key_for_all_but_texts_and_ids() {
+    let model = copy("bert").write("training_args.bin", TRL_ARGUMENTS);
+    let call = score(model.path(), &[], question()).call;
+    assert!(call.status != Some(0) && call.stderr.contains("set encoder_input"), "{}", call.stderr);
+    assert_eq!(model.score(&JOINED), copy("bert").score(&JOINED));
+    assert_eq!(model.inspect(&JOINED)["fingerprint"], model.inspect(&[])["fingerprint"]);
+    assert_eq!(text_score(&model, ANSWER), text_score(&copy("bert"), ANSWER));
+
+    let server = UpServer::start(model.path(), &[]);
+    let rollout = json!({"query": [format!("{PROMPT}{ANSWER}")], "prompts": [PROMPT]});
+    for (path, body) in [("/get_reward", &rollout), ("/vllm/rerank", &json!({"query": PROMPT, "documents": [ANSWER]}))]
+    {
+        let (status, answer) = post(&server.endpoint, path, body);
+        assert!(status == 400 && answer.to_string().contains("set encoder_input"), "{answer}");
+    }
+    assert_eq!(post(&server.endpoint, "/get_reward?template=given", &rollout).0, 200);
 }
 
 #[test]

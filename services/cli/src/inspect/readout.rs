@@ -44,6 +44,9 @@ impl ReadoutDescription {
             _ if encoder.layout() == Layout::Response => {
                 "that of an encoder model: the last message is a single text".to_owned()
             }
+            _ if encoder.is_trained_on_ids() => {
+                "unknown: TRL has trained it on token ids, so set encoder_input".to_owned()
+            }
             _ if encoder.layout() == Layout::JoinedWithEos => {
                 "that of TRL's RewardTrainer: all messages are a single text, which ends with EOS".to_owned()
             }

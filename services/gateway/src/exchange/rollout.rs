@@ -35,6 +35,9 @@ pub(super) fn read_rollout(
     }
     let (None, Content::Text(text)) = (asked, &input.content) else { return Ok(asked.unwrap_or(Template::Given)) };
 
+    if encoder.is_trained_on_ids() {
+        return Err(ItemErrorKind::NoEncoderInput.into());
+    }
     let Some(own) = encoder.own_template() else {
         let Some(parsed) = parse_without_template(text, prompt, options) else { return Ok(Template::Given) };
         *input = parsed;

@@ -44,6 +44,8 @@ pub struct Sources {
     pub tokenizer_config: Option<Vec<u8>>,
     /// chat_template.jinja, if it exists. It takes precedence over the template in tokenizer_config.json.
     pub chat_template: Option<Vec<u8>>,
+    /// The template with which the model was trained, if its files have another. It takes precedence over them.
+    pub trained_template: Option<&'static str>,
     /// `additional_chat_templates/tool_use.jinja`, if it exists. It is read only beside `chat_template`.
     pub tool_template: Option<Vec<u8>>,
     /// special_tokens_map.json, if it exists. It is read only if tokenizer_config.json has no `added_tokens_decoder`.
@@ -311,7 +313,7 @@ fn select_template(
         special_tokens.get("eos_token") == Some(template.eos) && template.stop_word.is_none_or(is_extra_token)
     };
     let from_trainer = sources.rule.templates.iter().find(was_used).map(TemplateText::from_trainer);
-    Ok(from_trainer.or(from_files))
+    Ok(sources.trained_template.map(TemplateText::of_training).or(from_trainer).or(from_files))
 }
 
 fn is_empty_collection(value: &Value) -> bool {

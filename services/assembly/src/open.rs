@@ -103,7 +103,7 @@ impl OpenModel {
 
         let merged = locate_merged_adapter(spec, source_adapter, hub)?;
         let facts = ModelFacts::read(&base, merged.as_ref(), spec)?;
-        let main = resolve(&facts, spec)?;
+        let main = resolve(&facts, spec)?.with_trained_template(spec)?;
 
         let mut unmerged = Vec::new();
         for adapter in spec.adapters.iter().filter(|adapter| adapter.mode != AdapterMode::Merged) {
@@ -240,7 +240,7 @@ fn locate_unmerged(adapter: &AdapterSpec, hub: &HubOptions, purpose: Purpose) ->
 
 /// Opens an adapter that is computed beside the base. It must have the outputs of `main`.
 fn open_unmerged(base: &LocatedBase, adapter: &LocatedAdapter, main: &Variant, spec: &ModelSpec) -> Result<Variant> {
-    let variant = resolve(&ModelFacts::read(base, Some(adapter), spec)?, spec)?;
+    let variant = resolve(&ModelFacts::read(base, Some(adapter), spec)?, spec)?.with_trained_template(spec)?;
 
     let config = &variant.config;
     if config.labels != main.config.labels

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use checkpoint::file_names::SWIFT_ARGS;
-use conversation::{Input, Message, Role};
+use conversation::{Input, Message, Role, strip_start_tokens};
 use prompt::{Encoder, Options};
 use serde_json::Value;
 
@@ -20,6 +20,20 @@ const SAMPLES: [(&str, &str); 5] = [
 const GEMMA: &str = "<bos><start_of_turn>user\nQ<end_of_turn>\n<start_of_turn>model\nA<end_of_turn>";
 const LLAMA3: &str = "<|begin_of_text|><|start_header_id|>user<|end_header_id|>\n\nQ<|eot_id|>\
                       <|start_header_id|>assistant<|end_header_id|>\n\nA<|eot_id|>";
+const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
+
+/// The chat templates of the manual that write the texts of these templates.
+const SHIPPED: [(&str, &str); 4] = [
+    ("gemma", include_str!("../../../docs/templates/ms-swift/gemma.jinja")),
+    ("gemma3_text", include_str!("../../../docs/templates/ms-swift/gemma3_text.jinja")),
+    ("llama3", include_str!("../../../docs/templates/ms-swift/llama3.jinja")),
+    ("qwen3_nothinking", include_str!("../../../docs/templates/llama-factory/qwen3_nothink.jinja")),
+];
+
+/// The messages of the [`SAMPLES`].
+const ONE_ANSWER: &[&str] = &["Q", "A"];
+/// The same with later turns, whose outer whitespace ms-swift keeps.
+const DIALOGUE: &[&str] = &["Q", "A", "\nR\n", " B "];
 
 const GUIDE: &str = "docs/guide/checkpoints.md#ms-swift";
 
@@ -40,9 +54,16 @@ impl SwiftArguments {
         Some(Self { file, fields: text.parse().unwrap_or_default() })
     }
 
+    /// Returns the template of the training, if the saved one differs from it only in later turns or in whitespace.
+    pub(crate) fn trained_template(&self, saved: &Encoder) -> Option<&'static str> {
+        let (_, shipped) = SHIPPED.into_iter().find(|(name, _)| self.fields["template"] == *name)?;
+        let differs = |sample| self.find_difference(saved, sample).is_some();
+        (self.fields["task_type"] != "causal_lm" && !differs(ONE_ANSWER) && differs(DIALOGUE)).then_some(shipped)
+    }
+
     /// Refuses a chat template that is known to give other tokens than those of the head's training.
     pub(crate) fn check_template(&self, encoder: &Encoder) -> Result<()> {
-        let served = render_sample(encoder);
+        let served = render_sample(encoder, ONE_ANSWER);
         // Without a template, only texts are scored. The arguments of a language model say nothing about a later head.
         if served.is_empty() || self.fields["task_type"] == "causal_lm" {
             return Ok(());
@@ -52,7 +73,7 @@ impl SwiftArguments {
             return Ok(());
         }
 
-        let Some(difference) = self.find_difference(encoder, &served) else { return Ok(()) };
+        let Some(difference) = self.find_difference(encoder, ONE_ANSWER) else { return Ok(()) };
         let problem = format!(
             "ms-swift has trained the model with {difference}: pass a --chat-template that gives the texts of the \
              training ({GUIDE} has some)"
@@ -72,7 +93,7 @@ impl SwiftArguments {
     }
 
     fn find_doubt(&self, encoder: &Encoder) -> Option<String> {
-        let served = render_sample(encoder);
+        let served = render_sample(encoder, ONE_ANSWER);
         if self.system().is_some_and(|system| !served.contains(system)) {
             return Some("a system prompt that the chat template does not add".to_owned());
         }
@@ -82,12 +103,14 @@ impl SwiftArguments {
         if self.fields["template_backend"] != "jinja" && self.trained_sample().is_none() {
             return Some(format!("its template {}, which may differ from the chat template", self.fields["template"]));
         }
-        self.find_difference(encoder, &served)
+        self.find_difference(encoder, ONE_ANSWER).or_else(|| self.find_difference(encoder, DIALOGUE))
     }
 
     /// Describes the difference between the served sample and that of the training, if the latter is known.
-    fn find_difference(&self, encoder: &Encoder, served: &str) -> Option<String> {
-        let trained = self.trained_sample()?;
+    fn find_difference(&self, encoder: &Encoder, sample: &[&str]) -> Option<String> {
+        let first = self.trained_sample()?;
+        let trained = if sample == DIALOGUE { &self.trained_dialogue(first) } else { first };
+        let served = &render_sample(encoder, sample);
         // texts can differ in a token that the encoder adds, such as BOS
         let ids = |text: &str| {
             let item = encoder.encode(&Input::text(text.to_owned()), &Options::default()).items.pop();
@@ -96,6 +119,15 @@ impl SwiftArguments {
         let name = &self.fields["template"];
         (ids(trained) != ids(served))
             .then(|| format!("its template {name}, which renders {trained:?} and not {served:?}"))
+    }
+
+    /// Returns the text of the [`DIALOGUE`], from that of its first two messages.
+    fn trained_dialogue(&self, first: &str) -> String {
+        // `swift sft` trains every answer, and begins each with the empty reasoning
+        let trains_all = self.fields["loss_scale"].as_str().is_some_and(|scale| !scale.contains("last_round"));
+        let earlier = if trains_all { first } else { &first.replace(EMPTY_REASONING, "") };
+        let later = strip_start_tokens(first).replace('Q', DIALOGUE[2]).replace('A', DIALOGUE[3]);
+        [earlier, &later].join(if first == GEMMA { "\n" } else { "" })
     }
 
     fn trained_sample(&self) -> Option<&'static str> {
@@ -112,8 +144,9 @@ impl SwiftArguments {
     }
 }
 
-/// Returns the encoder's text for the conversation of the [`SAMPLES`]; empty if it has none.
-fn render_sample(encoder: &Encoder) -> String {
-    let sample = Input::messages(vec![Message::new(Role::User, "Q"), Message::new(Role::Assistant, "A")]);
+/// Returns the encoder's text for these turns of the user and the assistant; empty if it has none.
+fn render_sample(encoder: &Encoder, texts: &[&str]) -> String {
+    let roles = [Role::User, Role::Assistant].into_iter().cycle();
+    let sample = Input::messages(roles.zip(texts).map(|(role, text)| Message::new(role, *text)).collect());
     encoder.render(&sample, &Options::default()).into_iter().flatten().collect()
 }

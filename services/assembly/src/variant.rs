@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::error::Result;
 use crate::scoring_head::{FormulaChoice, ScoringHead};
+use crate::spec::ModelSpec;
 use crate::swift::SwiftArguments;
 use crate::text;
 
@@ -71,6 +72,22 @@ impl Variant {
         }
         self.warn_about_uncertain_rule(&encoder);
         Ok(encoder)
+    }
+
+    /// Takes the template with which ms-swift has trained the head, unless the user has chosen one.
+    pub(crate) fn with_trained_template(mut self, spec: &ModelSpec) -> Result<Self> {
+        if let Some(arguments) = self.swift_arguments()
+            && spec.chat_template.is_none()
+        {
+            self.small_sources.trained_template = arguments.trained_template(&self.build_encoder()?);
+            self.rules = TokenRules::read(&self.sources()?).unwrap_or_default();
+        }
+        Ok(self)
+    }
+
+    /// Returns that template, if it replaces the one of the files.
+    pub fn trained_template(&self) -> Option<&'static str> {
+        self.small_sources.trained_template
     }
 
     /// Returns the arguments of ms-swift, if that may have trained the head.

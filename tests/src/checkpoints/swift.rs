@@ -5,8 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 use tests::{EOS_PAD, golden, repo_root};
 
-use crate::support::assay::{assay, score};
+use crate::support::assay::{assay, jsonl, score};
 use crate::support::folder::{ModelFolder, question};
+use crate::support::workdir::Workdir;
 
 fn trained(folder: ModelFolder, arguments: &Value) -> ModelFolder {
     folder.write("args.json", r#"{"swift_version": "4.6.0", "system": null}"#).set("args.json", arguments)
@@ -46,6 +47,28 @@ fn other_texts_are_refused_without_a_template() {
 }
 
 #[test]
+fn a_template_that_differs_only_in_whitespace_is_replaced_by_that_of_the_training() {
+    let shipped = fs::read_to_string(template("llama3")).unwrap();
+    let saved = shipped.replace("message.content", "message.content | trim");
+    let base = || ModelFolder::copy_golden(EOS_PAD).write("chat_template.jinja", &saved);
+    let llama = trained(base(), &json!({ "template": "llama3" }));
+    let row = || jsonl([json!({"prompt": " What is 12 - 4?\n", "response": "It is 8.\n"})]);
+
+    let scored = score(llama.path(), &[], row());
+    assert_eq!(scored.call.stderr, "");
+    let flags = ["--chat-template", &template("llama3")];
+    assert_eq!(scored.all_scores(), score(llama.path(), &flags, row()).all_scores());
+    assert_ne!(scored.all_scores(), score(base().path(), &[], row()).all_scores());
+    assert_ne!(llama.inspect(&[])["fingerprint"], base().inspect(&[])["fingerprint"]);
+
+    // a new head is fitted to these texts too
+    let pair = |number: usize| json!({"prompt": format!("{number} + 1?"), "chosen": "Yes.\n", "rejected": "No.\n"});
+    let work = Workdir::with_rows((0..20).map(pair));
+    work.run(&format!("fit --pairs rows.jsonl --model {} --output fitted --l2 1", llama.path_str()));
+    assert_eq!(fs::read_to_string(work.path("fitted/chat_template.jinja")).unwrap(), shipped);
+}
+
+#[test]
 fn a_template_of_the_user_causes_only_a_warning() {
     let folder = trained(ModelFolder::copy_golden("qwen3"), &json!({ "template": "qwen3_nothinking" }));
     let saved = folder.path().join("chat_template.jinja");
@@ -60,13 +83,14 @@ fn doubts_cause_a_warning_and_keep_their_score() {
     check_warns(qwen(), &json!({ "template": "qwen3_nothinking", "use_chat_template": false }), "plain texts");
     check_warns(qwen(), &json!({ "template": "qwen3", "system": "Be brief." }), "a system prompt");
     check_warns(qwen(), &json!({ "template": "qwen3", "swift_version": "3.1" }), "may differ");
+    check_warns(qwen(), &json!({ "template": "qwen3", "loss_scale": "default+ignore_empty_think" }), "which renders");
     check_warns(qwen(), &json!({ "template": "mine" }), "may differ");
 }
 
 #[test]
 fn equal_texts_cause_no_warning() {
     let qwen = || ModelFolder::copy_golden("qwen3");
-    trained(qwen(), &json!({ "template": "qwen3" })).score(&[]);
+    trained(qwen(), &json!({ "template": "qwen3", "loss_scale": "last_round+ignore_empty_think" })).score(&[]);
     trained(qwen(), &json!({ "template": "mine", "template_backend": "jinja" })).score(&[]);
     qwen().write("args.json", "of another program").score(&[]);
 

@@ -74,6 +74,10 @@ impl TemplateText {
         Self::new(template.text.to_owned(), TRAINER_ORIGIN, Some(template.name.to_owned()))
     }
 
+    pub(super) fn of_training(text: &str) -> Self {
+        Self::new(text.to_owned(), TRAINER_ORIGIN, None)
+    }
+
     /// Returns the template of a layout that writes all messages as one text.
     pub(super) fn of_layout(layout: Layout) -> Option<Self> {
         match layout {

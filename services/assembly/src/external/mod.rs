@@ -59,8 +59,17 @@ pub fn serve_through_engine(
     let files = ModelFiles::locate(&spec.source, if is_judge { &[] } else { &classifier::OTHER_FILES }, hub)?;
     let rule = if is_judge { ReadRule::LAST_TOKEN } else { classifier::select_head(&files, spec)?.rule };
     check_decoder_choices(spec)?;
-    let sources = files.sources(spec, rule)?;
-    let encoder = Encoder::new(&sources).map_err(|error| Error::in_file(&files.folder, error))?;
+    let mut sources = files.sources(spec, rule)?;
+    let build_encoder = |sources: &_| Encoder::new(sources).map_err(|error| Error::in_file(&files.folder, error));
+    let swift_arguments = if is_judge { None } else { SwiftArguments::read(&files.folder) };
+    if let Some(arguments) = &swift_arguments
+        && spec.chat_template.is_none()
+    {
+        let saved = build_encoder(&sources)?;
+        arguments.check_template(&saved)?;
+        sources.trained_template = arguments.trained_template(&saved);
+    }
+    let encoder = build_encoder(&sources)?;
 
     let quoted =
         QuotedModel { config: &files.config_path(), chat_template: spec.chat_template.as_deref(), source: None };
@@ -71,10 +80,7 @@ pub fn serve_through_engine(
     let task = if is_judge {
         EngineTask::Judge
     } else {
-        if let Some(arguments) = SwiftArguments::read(&files.folder) {
-            if spec.chat_template.is_none() {
-                arguments.check_template(&encoder)?;
-            }
+        if let Some(arguments) = swift_arguments {
             arguments.warn_of_template(&encoder);
         }
         EngineTask::Classify(classifier::known_answers(&files, spec, known_answers.as_deref(), &encoder)?)

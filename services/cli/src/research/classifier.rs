@@ -109,6 +109,7 @@ impl Classifier {
             templates.find(|text| spec.model.chat_template.is_none() && used_template.as_deref() == Some(text));
         // until the trainer's template is written to a file, only the trainer's head has it
         let reading_head = if chat_template.is_some() { head } else { linear_head };
+        let chat_template = chat_template.or(backbone.main.trained_template());
         let needs_own_code = backbone.main.config.backbone.name() == BACKBONE_WITH_OWN_CODE;
 
         Ok(Self {

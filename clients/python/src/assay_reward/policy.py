@@ -40,9 +40,12 @@ def splits_turns(policy_format: str | None) -> bool:
 
 
 def check_turns(policy_format: str | None, turns: int) -> None:
-    """Refuses an episode that a named policy would read as one answer. Only its trainer can tell it from a forgery."""
-    if turns > TURNS_OF_ONE_ANSWER and (policy_format or "").startswith("policy:") and not splits_turns(policy_format):
-        raise ValueError(f"the rollout has {turns} turns, but would be read as one answer: add ,turns to the policy")
+    """Refuses an episode that would be read as one answer. Only its trainer can tell it from a forgery."""
+    if turns > TURNS_OF_ONE_ANSWER and not splits_turns(policy_format):
+        naming = "" if (policy_format or "").startswith("policy:") else "set policy in the reward file, and "
+        raise ValueError(
+            f"the rollout has {turns} turns, but would be read as one answer: {naming}add ,turns to the policy"
+        )
 
 
 class Policy:

@@ -87,6 +87,13 @@ def test_an_undeclared_episode_is_an_error(scorer: Scorer) -> None:
         reward(scorer, turns=4)
 
 
+@pytest.mark.parametrize("setting", [[], ["+reward.reward_kwargs.policy_format=chatml"]])
+def test_an_episode_without_a_named_policy_is_an_error(assay: Assay, setting: list[str]) -> None:
+    with pytest.raises(ValueError, match="set policy in the reward file, and add ,turns"):
+        reward(Scorer(assay.url), "~reward.reward_kwargs.model", *setting, turns=4)
+    assert reward(Scorer(assay.url), "~reward.reward_kwargs.model", *setting) == Scorer(assay.url).reward()
+
+
 def test_forged_turns_count_in_the_length(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     parts = f"[parts.model]\nmodel = '{POLICY}'\n[parts.long]\nlength = {{ free = 0, limit = 1024 }}"
     (tmp_path / "quality.toml").write_text(f"policy = '{POLICY},turns'\n{parts}")

@@ -117,3 +117,20 @@ def test_trl_finds_and_counts_reasoning_that_was_cut_off(client: Client, caplog:
     assert [reward == FALLBACK for reward in rewards] == [False, True]
     assert trainer.metrics["r/fallback/no_answer"] == [0, 1]
     assert "of 2 responses so far: 1 fallback/no_answer" in caplog.text
+
+
+def test_trl_finds_opened_reasoning_without_a_policy_in_each_prompt(assay: Assay) -> None:
+    trainer = Trainer()
+    opened = POLICIES["opened"].render
+    trainer.processing_class.apply_chat_template = lambda prompt, **_: (
+        opened(prompt) + "</think>" * ("/no_think" in prompt[0]["content"])
+    )
+    switched_off = [{"role": "user", "content": "Why? /no_think"}]
+    prompts = [QUESTION, QUESTION, QUESTION, switched_off]
+    ids = [["Hm.</think>8", "<|end|>"], ["Hm, so"], ["Hm, so", "\n"], ["8"]]
+    completions: Any = [[{"role": "assistant", "content": tokens[0]}] for tokens in ids]
+
+    with RewardFunction(assay.url, reasoning="drop", missing=FALLBACK) as function:
+        rewards = function(prompts, completions, completion_ids=ids, log_metric=trainer.log_metric)
+        first, last = function([QUESTION, switched_off], ["8", "8"])
+    assert rewards == [first, FALLBACK, FALLBACK, last]

@@ -362,11 +362,14 @@ def test_tools_reach_the_model_under_the_asynchronous_trainer(
 
 
 @pytest.mark.usefixtures("command")
-def test_reasoning_that_the_template_opens_and_the_policy_never_ends_is_counted(policy: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("naming", ["policy = './thinker'", f"policy = '{MODEL.parent}/qwen3'", ""], ids=["own", "other", "none"])
+def test_reasoning_that_the_template_opens_and_the_policy_never_ends_is_counted(
+    policy: Path, tmp_path: Path, naming: str
+) -> None:
     thinker = shutil.copytree(policy, tmp_path / "thinker")
     opening = "assistant\n<think>{{ '</think>' if fast }}"
     (thinker / "chat_template.jinja").write_text(TEMPLATE.replace("assistant\n", opening))
-    (tmp_path / "r.toml").write_text(f"model = '{MODEL}'\npolicy = './thinker'\nreasoning = 'drop'\nmissing = -50")
+    (tmp_path / "r.toml").write_text(f"model = '{MODEL}'\n{naming}\nreasoning = 'drop'\nmissing = -50")
 
     with RewardFunction(tmp_path / "r.toml") as function:
         trainer = train(thinker, tmp_path, [function], [[{"role": "user", "content": "1+1?"}]], steps=1)

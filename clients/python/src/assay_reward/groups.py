@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from .policy import splits_turns
+from .policy import opened_reasoning, splits_turns
 from .results import Result
 from .rows import Row, to_json
 from .stream import BYTES, CONVERSATIONS
@@ -61,7 +61,7 @@ class ServedModel:
 
     def prefill_of(self, prompt: str) -> str:
         """Returns the start of the response that a rendered prompt has, and that its messages lack."""
-        return max((text for text in self.prefills if prompt.endswith(text)), key=len, default="")
+        return max([opened_reasoning(prompt), *filter(prompt.endswith, self.prefills)], key=len)
 
 
 def find_models(listing: Sequence[Mapping[str, Any]], name: str | None) -> Sequence[Mapping[str, Any]]:

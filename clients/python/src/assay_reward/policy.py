@@ -18,6 +18,7 @@ FIRST_TURNS = {
 }
 START_TOKENS = r"(\s|<bos>|<s>|<\|begin_of_text\|>|<\|endoftext\|>|<\uff5cbegin▁of▁sentence\uff5c>)*"
 ANY_FIRST_TURN = re.compile(f"{START_TOKENS}({'|'.join(FIRST_TURNS.values())})")
+OPEN_REASONING = re.compile(r"(<think>|<seed:think>|<thought>|\[THINK\])\s*$")
 # the limit for a token in `policy_format`
 MAX_TOKEN_BYTES = 48
 SAMPLE_ANSWER = "It is eight"
@@ -32,6 +33,12 @@ def rendered_format(prompt: object) -> str | None:
             if re.match(f"{START_TOKENS}({first_turn})", prompt):
                 return name
     return None
+
+
+def opened_reasoning(prompt: str) -> str:
+    """Returns the end of a rendered prompt that opens reasoning, as Qwen3.5's does; empty if there is none."""
+    found = OPEN_REASONING.search(prompt)
+    return found[0] if found else ""
 
 
 def splits_turns(policy_format: str | None) -> bool:

@@ -11,7 +11,7 @@ import re
 import sys
 import weakref
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeVar
 
 from .arrow import without_added_nulls
@@ -147,8 +147,9 @@ class _Function:
         # the prompts come from the data set, and the nulls of a completion from the policy
         prompts = without_added_nulls({"prompts": list(prompts)})["prompts"]
         served = self._rewards.served
-        if self._rewards.policy_format(arguments) == served.policy_format:
-            completions = as_generated(completions, _trainer(arguments), served, arguments)
+        # a format of the caller takes the place of the server's policy
+        served = replace(served, policy_format=self._rewards.policy_format(arguments) or "auto")
+        completions = as_generated(prompts, completions, _trainer(arguments), served, arguments)
         rows: list[Row] = [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
         return self._with_format(rows, arguments)
 

@@ -17,7 +17,7 @@ from verl.utils.reward_score import default_compute_score
 
 from .arrow import without_added_nulls
 from .columns import TURNS_FIELD, find_column_in_any_case
-from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, splits_turns
+from .policy import TURNS_OF_ONE_ANSWER, Policy, check_turns, opened_reasoning, splits_turns
 from .rewards import Rewards, log
 from .rows import Messages
 from .verl import _rewards
@@ -91,12 +91,13 @@ class RewardManager(RewardManagerBase):  # type: ignore[misc]
 
     def _response(self, rewards: Rewards, rollout: Any) -> str | Messages:
         prompt_ids, ids = _token_ids(rollout)
+        prompt_end = self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])
         text = self._decode(ids)
 
         if rewards.policy_format({}) in (None, "auto", "literal"):
-            return self._policy.as_message(text, ids)
+            return self._policy.as_message(opened_reasoning(prompt_end) + text, ids)
 
-        text = rewards.served.prefill_of(self._decode(prompt_ids[-MAX_PREFILL_TOKENS:])) + text
+        text = rewards.served.prefill_of(prompt_end) + text
         is_one_turn = rollout.non_tensor_batch.get(TURNS_FIELD) == TURNS_OF_ONE_ANSWER
         stays_whole = is_one_turn or self._policy.spells_end(text, ids)
         if stays_whole and rewards.served.has_policy and splits_turns(rewards.policy_format({})):

@@ -94,6 +94,17 @@ def test_an_episode_without_a_named_policy_is_an_error(assay: Assay, setting: li
     assert reward(Scorer(assay.url), "~reward.reward_kwargs.model", *setting) == Scorer(assay.url).reward()
 
 
+def test_reasoning_that_the_prompt_has_opened_needs_no_named_policy(assay: Assay) -> None:
+    settings = ["~reward.reward_kwargs.model", "+reward.reward_kwargs.reasoning=drop", "+reward.reward_kwargs.missing=-50"]
+
+    async def rewards() -> list[float]:
+        worker = RewardLoopWorker(configuration(Scorer(assay.url), f"actor_rollout_ref.model.path={POLICY}", *settings))
+        prompt, *responses = worker.input_tokenizer(["assistant\n<think>\n", "Hm.</think>4<|im_end|>", "4"]).input_ids
+        return [await reward_of_agent_loop(worker, prompt, ids, raw_prompt=[QUESTION]) for ids in responses]
+
+    assert asyncio.run(rewards()) == [Scorer(assay.url).reward(), -50]
+
+
 def test_forged_turns_count_in_the_length(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     parts = f"[parts.model]\nmodel = '{POLICY}'\n[parts.long]\nlength = {{ free = 0, limit = 1024 }}"
     (tmp_path / "quality.toml").write_text(f"policy = '{POLICY},turns'\n{parts}")

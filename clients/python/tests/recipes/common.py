@@ -14,6 +14,8 @@ from served import ROOT
 TRAINER_DOCS = ROOT / "docs/guide/trainers.md"
 VERL_DOCS = ROOT / "docs/guide/verl.md"
 OPENRLHF_DOCS = ROOT / "docs/guide/openrlhf.md"
+AGENT_DOCS = ROOT / "docs/guide/agents.md"
+PARTS_DOCS = ROOT / "docs/guide/parts.md"
 OPENRLHF_SECTION = (OPENRLHF_DOCS, "2. Give OpenRLHF the URL")
 POLICY = ROOT / "tests/golden/qwen3"
 
@@ -51,10 +53,15 @@ class Scorer:
         return re.findall(r"```\w+\n(.*?)```", section.replace("7600", self.url.rpartition(":")[2]), re.DOTALL)
 
     def arguments(self, page: Path, heading: str) -> list[str]:
-        """Returns the arguments that a shell makes of a section's code block."""
-        [recipe] = self.recipes(page, heading)
+        """Returns the arguments that a shell makes of a section's last code block."""
+        recipe = self.recipes(page, heading)[-1]
         command = f"printf '%s\\n' {recipe}"
         return subprocess.check_output(command, shell=True, env={"ASSAY_URL": self.url}, text=True).splitlines()
+
+    def save_verifier(self, heading: str, folder: Path) -> None:
+        """Saves a trainer's verifier from the guide for agents, under the name in its first line."""
+        source = self.recipes(AGENT_DOCS, heading)[0]
+        (folder / source.splitlines()[0].removeprefix("# ")).write_text(source)
 
 
 def guide_reward(page: Path = TRAINER_DOCS, heading: str = "Define the reward", policy: Path = POLICY) -> str:

@@ -2,6 +2,8 @@
 # Run the documented recipes through the trainers' own code: the tests in this folder and in ../training.
 #
 #     clients/python/tests/recipes/run.sh BINARY
+#
+# slime is tested if PYTHONPATH has it.
 set -euo pipefail
 
 export ASSAY_BINARY=$1
@@ -13,8 +15,9 @@ if select_environment trainers '>=3.11,<3.13'; then
     uv pip install --quiet --no-deps --group recipes-no-deps
     isolated_tests "recipes of the trainers" tests/recipes --ignore tests/recipes/test_nemo_gym.py
     # each in its own process, because they replace modules that the others need
-    for trainer in openrlhf swift verl; do
-        PYTHONPATH=$PWD/tests:$root/tests/ray isolated_tests "training with $trainer" "tests/training/test_$trainer.py"
+    for trainer in openrlhf slime swift verl; do
+        PYTHONPATH=$PWD/tests:$root/tests/ray${PYTHONPATH:+:$PYTHONPATH} \
+            isolated_tests "training with $trainer" "tests/training/test_$trainer.py"
     done
 fi
 if select_environment nemo-gym '>=3.13.14,<3.14'; then

@@ -30,6 +30,10 @@ class Rollout:
     reward: float
     advantage: float
 
+    @property
+    def is_right(self) -> bool:
+        return self.response.startswith(f"It is {SOLUTIONS[self.question]}.")
+
     def direct_reward(self, scorer: Scorer, **columns: float) -> float:
         """Returns the reward that Assay gives without any trainer."""
         messages = [{"role": "user", "content": self.question}, {"role": "assistant", "content": self.response}]

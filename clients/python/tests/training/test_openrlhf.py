@@ -10,6 +10,7 @@ import asyncio
 import importlib
 import inspect
 import sys
+from pathlib import Path
 from types import ModuleType, SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock, patch
@@ -19,9 +20,9 @@ import pytest
 import torch
 from transformers import AutoTokenizer
 
-from recipes.common import OPENRLHF_SECTION, POLICY, Scorer, guide_reward
+from recipes.common import AGENT_DOCS, OPENRLHF_SECTION, PARTS_DOCS, POLICY, Scorer, guide_reward
 
-from .rollouts import END, GROUP_SIZE, QUESTIONS, Rollout, ScriptedPolicy, Serve, check_step, question_in
+from .rollouts import END, GROUP_SIZE, QUESTIONS, SOLUTIONS, Rollout, ScriptedPolicy, Serve, check_step, question_in
 
 TOKENIZER = AutoTokenizer.from_pretrained(POLICY)
 FLAGS = f"""--actor.model_name_or_path policy --vllm.num_engines 1 --actor.num_gpus_per_node 1
@@ -76,7 +77,8 @@ def make_experiences(flags: list[str]) -> Any:
     strategy = SimpleNamespace(args=parse(flags))
     chats = [[{"role": "user", "content": question}] for question in QUESTIONS]
     prompts = TOKENIZER.apply_chat_template(chats, tokenize=False, add_generation_prompt=True)
-    data = [(["sums"], [prompt], [""], [None]) for prompt in prompts]
+    has_labels = strategy.args.data.label_key == "answer"
+    data = [(["sums"], [text], [SOLUTIONS[question_in(text)] if has_labels else ""], [None]) for text in prompts]
     engines = [Engine(strategy.args.reward.remote_url)]
     samples, *_ = samples_generator.SamplesGenerator(strategy, data, data, TOKENIZER, engines).generate_samples()
 
@@ -95,7 +97,7 @@ def check(scorer: Scorer, experiences: Any) -> None:
         response = TOKENIZER.decode(each.sequences[:, 1:][is_response]).removesuffix(END)
         advantage = each.advantages[is_response][-1].item()
         step.append(Rollout(question_in(each.prompts[0]), response, each.info["reward"].item(), advantage))
-    check_step(step, [rollout.direct_reward(scorer) for rollout in step])
+    check_step(step, [rollout.direct_reward(scorer, correct=rollout.is_right) for rollout in step])
 
 
 @pytest.fixture
@@ -118,3 +120,18 @@ def test_the_default_clip_loses_the_order(wide: Scorer) -> None:
 def test_the_parts_reach_the_logs(wide: Scorer) -> None:
     log = make_experiences(wide.arguments(*OPENRLHF_SECTION))[0].info
     assert 4 * log["part_quality"].item() == pytest.approx(log["reward"].item())
+
+
+def test_a_policy_with_the_template_of_the_reward_model_needs_no_setting(serve: Serve) -> None:
+    scorer = serve(f"# quality.toml\nmodel = '{POLICY}'")
+    check(scorer, make_experiences(scorer.arguments(*OPENRLHF_SECTION)))
+
+
+def test_the_verifier_is_a_part(serve: Serve, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    scorer = serve(guide_reward(PARTS_DOCS, "Add a verifier"))
+    scorer.save_verifier("OpenRLHF", tmp_path)
+    monkeypatch.chdir(tmp_path)
+
+    experiences = make_experiences(scorer.arguments(AGENT_DOCS, "OpenRLHF"))
+    check(scorer, experiences)
+    assert sum(each.info["part_correct"].item() for each in experiences) == len(QUESTIONS)

@@ -9,7 +9,8 @@ import re
 import shutil
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Any
 
 import httpx2
@@ -20,6 +21,7 @@ from assay_reward import MissingScoreError
 from assay_reward.trl import RewardFunction
 from episodes import Message, published_template
 from served import MODEL, Assay
+from test_policies import FORMATS, PIECES
 
 Outcome = float | str
 """A reward, or the setting that an error names."""
@@ -152,7 +154,7 @@ def setting_in(error: str) -> str:
 
 
 @pytest.fixture(params=REWARD_MODELS)
-def served(request: pytest.FixtureRequest, tmp_path: Any) -> Iterator[tuple[str, httpx2.Client]]:
+def served(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[str, httpx2.Client]]:
     model = shutil.copytree(MODEL.with_name(REWARD_MODELS[request.param]), tmp_path / "model")
     shutil.copy(published_template(request.param), model / "chat_template.jinja")
     config = json.loads((model / "config.json").read_text())
@@ -210,3 +212,17 @@ def test_each_route_gives_the_outcome_of_the_messages(served: tuple[str, httpx2.
 
     assert seen.keys() >= {"own", "foreign", "unknown"}, seen
     assert ("refused" in seen) == (template in ("gemma", "llama3")), seen
+
+
+def test_no_response_causes_an_error(served: tuple[str, httpx2.Client]) -> None:
+    template, http = served
+    generator = random.Random(template)
+    # a lone surrogate is no JSON, and the long piece only costs time
+    pieces = [piece for piece in PIECES if piece != "\ud83d" and len(piece) < 200]
+    for name, (prompt, _) in FORMATS.items():
+        for _ in range(20):
+            written = "".join(generator.choices(pieces, k=generator.randrange(5)))
+            rollout = replace(Rollout.generate(0), prompt=prompt, written=written, is_finished=False)
+            for path, outcome in Routes(http, generator.choice([{}, {"reasoning": "drop"}])).of_texts(rollout):
+                lacks_prompt = (name, path) == ("literal", "/v1/score/evaluation")
+                assert isinstance(outcome, float) or lacks_prompt, (path, prompt, written)

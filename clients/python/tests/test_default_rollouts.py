@@ -1,4 +1,4 @@
-"""Without a named policy, a seeded rollout gets the score or the error of its messages, on the route of each trainer."""
+"""Without a named policy, a seeded rollout gets the score or the error of its messages, on each trainer's route."""
 
 from __future__ import annotations
 
@@ -32,7 +32,8 @@ REWARD_MODELS = {"gemma": "gemma2-v4", "llama3": "llama-sharded", "llama3_1": "l
 # the token at which a policy with each template stops
 END_TOKENS = {
     "gemma": "<end_of_turn>", "llama3": "<|eot_id|>", "llama3_1": "<|eot_id|>", "qwen2_5": "<|im_end|>",
-    "qwen3": "<|im_end|>", "qwen3_5_think": "<|im_end|>", "phi3": "<|end|>", "phi4": "<|im_end|>", "gptoss": "<|return|>",
+    "qwen3": "<|im_end|>", "qwen3_5_think": "<|im_end|>", "phi3": "<|end|>", "phi4": "<|im_end|>",
+    "gptoss": "<|return|>",
 }  # fmt: skip
 UNKNOWN_TEMPLATES = ["phi4", "gptoss"]
 # the policies that write a system turn of their own in the template of another reward model, which then reads it
@@ -127,7 +128,9 @@ class Routes:
         completion = [{"role": "assistant", "content": tokenizer.decode(ids, skip_special_tokens=True)}]
         with RewardFunction(str(self.http.base_url), **self.options) as function:
             try:
-                [reward] = function([rollout.messages], [completion], completion_ids=[ids], log_metric=trainer.log_metric)
+                [reward] = function(
+                    [rollout.messages], [completion], completion_ids=[ids], log_metric=trainer.log_metric
+                )
             except MissingScoreError as error:
                 return setting_in(str(error))
         assert reward is not None
@@ -178,10 +181,10 @@ def expected_of_text(routes: Routes, template: str, rollout: Rollout) -> tuple[s
     if not is_own:
         return "refused" if isinstance(outcome, str) else "foreign", outcome
 
-    if template == "qwen3" and "<think>" in rollout.content and "reasoning" not in routes.options:
-        # the template would add a block or line breaks to reasoning that was cut off
-        if "</think>\n\n" not in rollout.content:
-            return "own", routes.of_row(text=f"{rollout.prompt}{rollout.written}<|im_end|>\n")
+    is_cut_in_reasoning = "<think>" in rollout.content and "</think>\n\n" not in rollout.content
+    if template == "qwen3" and is_cut_in_reasoning and "reasoning" not in routes.options:
+        # it keeps its tokens, although the template would add a block or line breaks
+        return "own", routes.of_row(text=f"{rollout.prompt}{rollout.written}<|im_end|>\n")
     if (rollout.policy, template) in RELATIVES:
         [system] = SYSTEM_TURN.findall(rollout.prompt)
         others = [message for message in rollout.messages if message["role"] != "system"]

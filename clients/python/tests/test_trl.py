@@ -362,7 +362,9 @@ def test_tools_reach_the_model_under_the_asynchronous_trainer(
 
 
 @pytest.mark.usefixtures("command")
-@pytest.mark.parametrize("naming", ["policy = './thinker'", f"policy = '{MODEL.parent}/qwen3'", ""], ids=["own", "other", "none"])
+@pytest.mark.parametrize(
+    "naming", ["policy = './thinker'", f"policy = '{MODEL.parent}/qwen3'", ""], ids=["own", "other", "none"]
+)
 def test_reasoning_that_the_template_opens_and_the_policy_never_ends_is_counted(
     policy: Path, tmp_path: Path, naming: str
 ) -> None:

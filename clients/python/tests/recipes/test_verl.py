@@ -95,7 +95,11 @@ def test_an_episode_without_a_named_policy_is_an_error(assay: Assay, setting: li
 
 
 def test_reasoning_that_the_prompt_has_opened_needs_no_named_policy(assay: Assay) -> None:
-    settings = ["~reward.reward_kwargs.model", "+reward.reward_kwargs.reasoning=drop", "+reward.reward_kwargs.missing=-50"]
+    settings = [
+        "~reward.reward_kwargs.model",
+        "+reward.reward_kwargs.reasoning=drop",
+        "+reward.reward_kwargs.missing=-50",
+    ]
 
     async def rewards() -> list[float]:
         worker = RewardLoopWorker(configuration(Scorer(assay.url), f"actor_rollout_ref.model.path={POLICY}", *settings))

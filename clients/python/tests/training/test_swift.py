@@ -84,4 +84,5 @@ def test_a_checkpoint_gets_the_ids_of_its_training_or_a_warning(
     command = [str(binary()), "inspect", str(model), "--input=-", "--json"]
     done = subprocess.run(command, input=row, capture_output=True, text=True, check=True)
     is_equal = json.loads(done.stdout)["input_ids"] == encoder.encode(json.loads(row))["input_ids"]
-    assert (is_equal, "ms-swift" in done.stderr) == ((True, False) if saved or loss_scale == "last_round" else (False, True))
+    assert is_equal == (saved is not None or loss_scale == "last_round")
+    assert ("ms-swift" in done.stderr) != is_equal

@@ -299,7 +299,8 @@ def test_two_jobs_on_the_same_nodes_are_closed_to_each_other() -> None:
     for url in job.urls:
         for headers in ({}, {"authorization": f"Bearer {other.key}"}):
             assert httpx2.post(f"{url}/get_reward", json={"query": ["4"]}, headers=headers).status_code == 401
-        assert httpx2.post(url.replace("//", f"//{job.key}:@") + "/get_reward", json={"query": ["4"]}).is_success
+        rollout = {"query": ["2 + 2? 4"], "prompts": ["2 + 2?"]}
+        assert httpx2.post(url.replace("//", f"//{job.key}:@") + "/get_reward", json=rollout).is_success
 
     inner_ports = [port for port in ports if f"http://{port}" not in job.urls and not port.startswith("127.")]
     assert len(inner_ports) == 5, "four replicas and etcd"

@@ -77,7 +77,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     // most bytes are in a field that costs no time to tokenize
     let padding = "x".repeat(64 << 10);
     // on a busy machine, the large burst outlasts the default timeouts of these routes
-    let query = fuzz::by_depth("", "?timeout=900");
+    let query = fuzz::by_depth("?template=given", "?template=given&timeout=900");
     let rollouts = [
         request(&format!("/get_reward{query}"), "default", &json!({ "query": ["eight"], "prompts": [padding] })),
         request(&format!("/classify{query}"), "default", &json!({ "input": "eight", "user": padding })),
@@ -90,7 +90,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     });
     let beyond_short_wait = sleep(RESERVE_TIMEOUT + Duration::from_secs(1));
 
-    let short = json!({ "query": ["eight"] });
+    let short = json!({ "query": ["4 + 4? 8"], "prompts": ["4 + 4?"] });
     let other_tenant = client.clone().send(request("/assay/v1/explain/get_reward", "small", &short)).await;
     assert!(other_tenant.starts_with("HTTP/1.1 200"), "{other_tenant}");
     let impatient = client.clone().send(request("/get_reward?timeout=1", "default", &short)).await;

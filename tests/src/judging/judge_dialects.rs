@@ -222,7 +222,7 @@ fn a_reward_model_gives_an_unscored_response_the_lowest_score_of_its_group() {
     assert_eq!(data[1]["score"].as_f64().unwrap(), data[0]["score"]);
     check_refused(&up, "/score?missing=raise", &group, 400, "missing=NUMBER");
     check_refused(&up, "/score?missing=nan", &group, 400, "finite number");
-    check_refused(&up, "/get_reward", &json!({ "query": [long] }), 400, "set missing= to a number");
+    check_refused(&up, "/get_reward?template=given", &json!({ "query": [long] }), 400, "set missing= to a number");
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn a_server_gives_features_or_scores_and_says_which() {
     assert!(scores.stderr.contains("served for its features, not its scores; set --output-kind"), "{}", scores.stderr);
 
     let calls = [
-        ("/get_reward", json!({ "query": ["hi there"] })),
+        ("/get_reward", json!({ "query": ["hi there"], "prompts": ["hi"] })),
         ("/verl/v1/embeddings", json!({ "input": "hi there" })),
         ("/slime/reward", json!({ "prompt": "hi", "response": "there" })),
         ("/assay/v1/score", json!({ "items": [{ "text": "hi there" }] })),

@@ -297,7 +297,7 @@ fn the_debug_log_follows_a_call_to_its_step_without_its_text() {
     let server = work.serve("model --log info,gateway=debug,shard=debug");
     let items = json!([{ "prompt": "secret", "response": "secret" }, { "messages": [{ "role": "secret" }] }]);
     post(&server.endpoint, ROWS, &json!({ "items": items }));
-    post(&server.endpoint, "/get_reward?max_length=2", &json!({ "query": ["secret"] }));
+    post(&server.endpoint, "/get_reward?max_length=2", &json!({ "query": ["secret secret"], "prompts": ["secret"] }));
 
     let mut log = String::new();
     while !log.contains("call failed") {

@@ -95,9 +95,8 @@ fn each_response_gets_its_own_number_or_no_reward() {
     let scores =
         |item: &Value| Value::from_iter(item["results"].as_array().unwrap().iter().map(|it| it["score"].clone()));
     assert_eq!(Value::from_iter(response["items"].as_array().unwrap().iter().map(scores)), expected);
-    let logs = post(&server.endpoint, "/get_reward", &json!({ "query": ["a", "b"], "metadata": { "right": [3, 2] } }))
-        .1["extra_logs"]
-        .take();
+    let rollouts = json!({ "query": ["Q a", "Q b"], "prompts": ["Q", "Q"], "metadata": { "right": [3, 2] } });
+    let logs = post(&server.endpoint, "/get_reward", &rollouts).1["extra_logs"].take();
     assert_eq!((&logs["part_verifier"], &logs["reward_warnings"]), (&json!([3.0, 2.0]), &json!([0.0, 0.0])));
 
     work.write("pair.jsonl", &rows[3].to_string());

@@ -27,7 +27,9 @@ fn rewards(cluster: &TestCluster, key: &str, texts: &[&str]) -> JoinHandle<HttpA
     let router = cluster.router.clone();
     let key = key.to_owned();
     let body = serde_json::json!({ "query": texts }).to_string();
-    tokio::spawn(async move { send(router, "/get_reward", &[JSON, ("authorization", &key)], Some(body)).await })
+    tokio::spawn(async move {
+        send(router, "/get_reward?template=given", &[JSON, ("authorization", &key)], Some(body)).await
+    })
 }
 
 /// Returns the number of scores that were computed for another call, from the response's header.

@@ -24,10 +24,18 @@ const TEXT: &str = "<bos>hé 😀";
 
 /// Calls with `TEXT`: the path, the body, and a JSON pointer to the score in the response.
 pub(super) const CALLS_WITH_TEXT: &[(&str, &str, &str)] = &[
-    ("/get_reward", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"], "prompts": ["h"], "labels": [null]}"#, "/rewards/0"),
-    ("/openrlhf/get_reward", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"]}"#, "/scores/0"),
+    (
+        "/get_reward?template=given",
+        r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"], "prompts": ["h"], "labels": [null]}"#,
+        "/rewards/0",
+    ),
+    ("/openrlhf/get_reward?template=given", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"]}"#, "/scores/0"),
     // a missing label in a table, as Python's json writes it
-    ("/get_reward", r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"], "prompts": [NaN], "labels": [NaN]}"#, "/rewards/0"),
+    (
+        "/get_reward?template=given",
+        r#"{"query": ["<bos>h\u00e9 \ud83d\ude00"], "prompts": [NaN], "labels": [NaN]}"#,
+        "/rewards/0",
+    ),
     ("/classify", r#"{"text": "h\u00e9 \ud83d\ude00", "rid": -Infinity, "user": "\"NaN"}"#, "/embedding/0"),
     (
         "/classify",
@@ -43,7 +51,11 @@ pub(super) const CALLS_WITH_TEXT: &[(&str, &str, &str)] = &[
     ("/v1/score", r#"{"query": "h\u00e9 ", "items": ["\ud83d\ude00"], "label_token_ids": null}"#, "/scores/0/0"),
     ("/sglang/v1/score", r#"{"query": "\ud83d\ude00", "items": "h\u00e9 ", "item_first": true}"#, "/scores/0/0"),
     ("/lmdeploy/pooling", r#"{"input": ["h\u00e9 \ud83d\ude00"]}"#, "/data/0/data"),
-    ("/v1/score/evaluation", r#"{"model": "model", "messages": ["<bos>h\u00e9 \ud83d\ude00"]}"#, "/scores/0"),
+    (
+        "/v1/score/evaluation?template=given",
+        r#"{"model": "model", "messages": ["<bos>h\u00e9 \ud83d\ude00"]}"#,
+        "/scores/0",
+    ),
     ("/predict", r#"{"inputs":"hé 😀","truncate":false}"#, "/0/score"),
     ("/predict", r#"{"inputs":[["hé 😀"]],"raw_scores":true}"#, "/0/0/score"),
     ("/tei/predict", r#"{"inputs": "h\u00e9 \ud83d\ude00", "parameters": {}}"#, "/0/score"),
@@ -74,6 +86,12 @@ pub(super) const CALLS_WITH_TURNS: &[(&str, &str, &str)] = &[
     ),
     ("/slime/reward", r#"{"prompt": [{"role": "user", "content": "p"}], "response": "r", "label": "8"}"#, ""),
     ("/slime/reward", r#"{"prompt": "p", "response": "r", "label": NaN}"#, ""),
+    ("/get_reward", r#"{"query": ["pr"], "prompts": ["p"]}"#, "/rewards/0"),
+    (
+        "/v1/score/evaluation",
+        r#"{"messages": ["<start_of_turn>user\np<end_of_turn>\n<start_of_turn>model\nr"]}"#,
+        "/scores/0",
+    ),
     (
         "/ms-swift/v1/chat/completions",
         r#"{"model":"m","messages":[{"role":"user","content":"p"},{"role":"assistant","content":"r"}],"temperature":0}"#,
@@ -333,8 +351,8 @@ async fn probabilities_are_returned_only_on_request() {
 async fn query_parameters_set_model_and_truncation() {
     let options = ServiceOptions { models: vec![model("m"), model("n")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a"]).await;
-    let body = r#"{"query": ["a b c d e f"]}"#;
-    let long = json!({ "query": ["word ".repeat(1000)] }).to_string();
+    let body = r#"{"query": ["a b c d e f"], "prompts": ["a"]}"#;
+    let long = json!({ "query": ["word ".repeat(1000)], "prompts": ["word"] }).to_string();
 
     assert_eq!(post(&cluster, "/get_reward", body).await.status, 400);
     assert_eq!(post(&cluster, "/get_reward?model=m", body).await.status, 200);
@@ -503,12 +521,12 @@ fn no_number_is_given_for_a_conversation_without_a_score() {
     let behavior = prop_oneof![3 => Just(ReplicaBehavior::Respond), 1 => Just(ReplicaBehavior::NotFinite), 1 => Just(ReplicaBehavior::Fail)];
 
     let bodies: [(&str, MakeBody); 8] = [
-        ("/get_reward", |texts| json!({ "query": texts })),
+        ("/get_reward?template=given", |texts| json!({ "query": texts })),
         ("/classify", |texts| json!({ "input": texts })),
         ("/v1/embeddings", |texts| json!({ "input": texts, "encoding_format": "base64" })),
         ("/sglang/classify", |texts| json!({ "text": texts })),
         ("/lmdeploy/pooling", |texts| json!({ "input": texts })),
-        ("/v1/score/evaluation", |texts| json!({ "messages": texts })),
+        ("/v1/score/evaluation?template=given", |texts| json!({ "messages": texts })),
         ("/predict", |texts| json!({ "inputs": texts.iter().map(|text| [text]).collect::<Vec<_>>() })),
         (
             "/v2/models/m/infer",
@@ -552,7 +570,7 @@ async fn trainers_wait_for_a_full_queue_and_other_clients_get_429() {
         let router = cluster.router.clone();
         tokio::spawn(async move { send(router, path, &[JSON], Some(body.to_owned())).await })
     };
-    let reward = r#"{"query": ["a"]}"#;
+    let reward = r#"{"query": ["ab"], "prompts": ["a"]}"#;
 
     let held = call("/get_reward", reward);
     cluster.until_unanswered(1).await;
@@ -583,7 +601,7 @@ async fn trainer_requests_outlast_a_short_replica_outage() {
 
     let router = cluster.router.clone();
     let before = fakes[0].pieces();
-    let body = Some(r#"{"query": ["a"]}"#.to_owned());
+    let body = Some(r#"{"query": ["ab"], "prompts": ["a"]}"#.to_owned());
     let waiting = tokio::spawn(async move { send(router, "/get_reward", &[JSON], body).await });
 
     // as many attempts as a piece has
@@ -604,7 +622,7 @@ async fn a_connection_that_breaks_frees_its_place() {
         network.server(ConnectionLimits::default()).serve(listener, cluster.router.clone(), CancellationToken::new());
     let server = tokio::spawn(server);
 
-    let body = r#"{"query": ["a"]}"#;
+    let body = r#"{"query": ["ab"], "prompts": ["a"]}"#;
     let head = format!("POST /get_reward HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json");
     let mut client = TcpStream::connect(&address).unwrap();
     write!(client, "{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();

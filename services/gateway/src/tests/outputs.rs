@@ -111,7 +111,7 @@ async fn a_reward_request_queued_before_a_features_replica_joins_is_refused() {
     let (cluster, _) = TestCluster::start(&[]).await;
     let router = cluster.router.clone();
     let body = Some(r#"{"query": ["a"]}"#.to_owned());
-    let call = tokio::spawn(async move { send(router, "/get_reward", &[JSON], body).await });
+    let call = tokio::spawn(async move { send(router, "/get_reward?template=given", &[JSON], body).await });
     cluster.until_unanswered(1).await;
 
     let mut fake = cluster.fake("a").await;

@@ -43,7 +43,7 @@ class Route:
 
     async def post(self, url: str, body: object) -> Any:
         """Returns the body of the response."""
-        address = f"{url}{self.path}?truncation=right&max_length={MAX_LENGTH}"
+        address = f"{url}{self.path}?template=given&truncation=right&max_length={MAX_LENGTH}"
         request = Request(address, json.dumps(body).encode(), HEADERS)
         for _ in range(self.tries - 1):
             try:

@@ -92,10 +92,12 @@ impl OwnTemplate {
         let mut pieces = text.split(self.bare_header());
         let mut text = pieces.next().unwrap_or_default().to_owned();
         let spaces = &self.header[self.bare_header().len()..];
-        let turns = pieces.map(|turn| turn.strip_prefix(spaces).unwrap_or(turn).to_owned());
+        let pieces: Vec<_> = pieces.map(|piece| piece.strip_prefix(spaces).unwrap_or(piece)).collect();
+        let last = pieces.len().saturating_sub(1);
+        let (answers, replies): (Vec<_>, Vec<_>) = pieces[..last].iter().map(|piece| self.split_answer(piece)).unzip();
 
-        let mut turns = Input::group(Vec::new(), turns.collect());
-        let last = turns.conversation_count().saturating_sub(1);
+        let answers = answers.iter().chain(pieces.last()).map(|answer| (*answer).to_owned());
+        let mut turns = Input::group(Vec::new(), answers.collect());
         // in an episode, an earlier turn may have done the work
         let lacks_answer = !response.contains(self.bare_header())
             && turns.rollout(last, options.format).is_some_and(|turn| turn.has_given_up(options.drops_reasoning));
@@ -107,6 +109,7 @@ impl OwnTemplate {
             text += &self.header;
             if index < last {
                 text += turn.text();
+                text += replies[index];
             } else {
                 text += &self.last_turn(turn.text());
             }
@@ -118,6 +121,13 @@ impl OwnTemplate {
     /// Returns the header without its last spaces, which a policy's first token may hold.
     fn bare_header(&self) -> &str {
         self.header.trim_end_matches(' ')
+    }
+
+    /// Splits the text between two headers into the answer, and the turns of users and tools that follow it.
+    fn split_answer<'t>(&self, piece: &'t str) -> (&'t str, &'t str) {
+        // the next header may begin with the answer's end
+        let end = [piece, &self.header].concat().find(self.ending.trim()).unwrap_or(0);
+        piece.split_at(end.min(piece.len()))
     }
 
     /// Removes the template's ending from a response, or else the token at which the policy has stopped.

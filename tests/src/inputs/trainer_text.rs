@@ -87,6 +87,18 @@ fn a_text_in_the_own_template_keeps_its_tokens_and_guesses() {
 }
 
 #[test]
+fn dropped_reasoning_takes_no_turn_of_a_user_or_tool_with_it() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    let episode = |answer: &str, reply: &str| {
+        format!("{answer}<|im_end|>\n<|im_start|>user\n{reply}<|im_end|>\n<|im_start|>assistant\n8")
+    };
+    for (answer, kept, reply) in [("<think>Hm.</think>16", "16", "Omit </think>."), ("<think>Hm", "", "Error!")] {
+        let dropped = rewards(&up, "reasoning=drop", CHATML, &episode(answer, reply));
+        assert_eq!(dropped, rewards(&up, "", CHATML, &episode(kept, reply)), "{answer}");
+    }
+}
+
+#[test]
 fn an_own_template_needs_no_parser() {
     let beaver = repo_root().join("docs/templates/beaver.jinja");
     let up = UpServer::start(&golden("llama-sharded"), &["--chat-template", beaver.to_str().unwrap()]);

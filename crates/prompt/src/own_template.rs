@@ -78,7 +78,7 @@ impl OwnTemplate {
         let starts_value = |next: char| next == ':' || next.is_ascii_digit();
         let has_line = |line: &str| prompt.contains(line.split(starts_value).next().unwrap_or_default().trim_end());
         let Some((_, prefill)) = prompt.rsplit_once(self.bare_header()) else { return false };
-        let is_open = self.ending.trim().is_empty() || !prefill.contains(self.ending.trim());
+        let is_open = self.ending.trim().is_empty() || !prefill.trim_end().ends_with(self.ending.trim());
         is_open && self.heads.iter().any(|head| head.lines().all(has_line))
     }
 
@@ -118,9 +118,9 @@ impl OwnTemplate {
         Ok(Input { guesses: vec![turns.guesses_of(last)], start, ..Input::text(text) })
     }
 
-    /// Returns the header without its last spaces, which a policy's first token may hold.
+    /// Returns the header without its last whitespace, which the policy may have written.
     fn bare_header(&self) -> &str {
-        self.header.trim_end_matches(' ')
+        self.header.trim_end()
     }
 
     /// Splits the text between two headers into the answer, and the turns of users and tools that follow it.

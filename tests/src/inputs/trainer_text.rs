@@ -63,6 +63,8 @@ fn a_text_in_the_own_template_gets_its_ending() {
     }
     assert_ne!(rewards(&up, "template=given", GEMMA, "It is 8.<end_of_turn>"), of_messages(&up, "It is 8."));
 
+    assert_eq!(rewards(&up, "", GEMMA.trim_end(), "\nIt is 8."), of_messages(&up, "It is 8."));
+
     // OpenRLHF cuts the start of a long prompt
     let cut = json!({"query": [format!("{}It is 8.", &GEMMA[25..])], "prompts": [GEMMA]});
     assert_eq!(post(&up.endpoint, "/get_reward", &cut).1["rewards"][0], of_messages(&up, "It is 8.")[0]);
@@ -96,6 +98,13 @@ fn dropped_reasoning_takes_no_turn_of_a_user_or_tool_with_it() {
         let dropped = rewards(&up, "reasoning=drop", CHATML, &episode(answer, reply));
         assert_eq!(dropped, rewards(&up, "", CHATML, &episode(kept, reply)), "{answer}");
     }
+}
+
+#[test]
+fn an_own_prompt_may_end_in_the_result_of_a_tool() {
+    let up = UpServer::start(&golden("mistral"), &[]);
+    let prompt = "[INST] What is 12 - 4? [/INST][TOOL_CALLS] []</s>[TOOL_RESULTS] 8[/TOOL_RESULTS]";
+    assert_eq!(rewards(&up, "", prompt, " It is 8."), rewards(&up, "template=given", prompt, " It is 8.</s>"));
 }
 
 #[test]

@@ -161,6 +161,14 @@ fn a_prompt_that_the_model_cannot_read_gets_an_error_that_names_the_setting() {
 }
 
 #[test]
+fn tools_are_no_error_if_a_setting_has_decided() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let prompt = format!("<|im_start|>system\nBe brief.{TOOLS}<|im_end|>\n{CHATML}");
+    assert_eq!(rewards(&up, "system_message=drop", &prompt, "8"), of_messages(&up, "8"));
+    assert_ne!(rewards(&up, "system_message=join&template=own", &prompt, "8"), of_messages(&up, "8"));
+}
+
+#[test]
 fn a_plain_prompt_is_one_message_whatever_the_response_is() {
     let up = UpServer::start(&golden("gemma2-v5"), &[]);
     for response in ["It is 8.<|endoftext|>", "8<|im_start|>assistant\n8", &format!("{GEMMA}8"), "<|start|>assistant"] {

@@ -9,8 +9,8 @@
 //! | is in an unknown template, or cannot be told from the response | is an error |
 
 use conversation::{
-    Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, TOOLS, begins_known_prompt, declares_tools,
-    has_template, split_rollout, unread_error,
+    Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, SystemMessage, TOOLS, begins_known_prompt,
+    declares_tools, has_template, split_rollout, unread_error,
 };
 use prompt::Encoder;
 
@@ -29,7 +29,7 @@ pub(super) fn read_rollout(
     let reading = options.messages().reading();
     match (asked, &input.content) {
         (Some(Template::Own), Content::Text(text)) if encoder.own_template().is_some() => {
-            *input = parse_rollout(text, prompt, reading, encoder)?;
+            *input = parse_rollout(text, prompt, reading)?;
         }
         _ => asked.unwrap_or(Template::Given).apply(input, prompt, options)?,
     }
@@ -57,12 +57,21 @@ pub(super) fn read_rollout(
     }
 
     match split_rollout(text, prompt) {
-        Some(_) => *input = parse_rollout(text, prompt, reading.with_whole_responses(), encoder)?,
+        Some(_) => *input = parse_rollout(text, prompt, reading.with_whole_responses())?,
         // LLaMA-Factory cuts the end of a long prompt, and never retries
         None if begins_known_prompt(text) || own.begins(text) => input.start.lacks_answer = true,
         None => return Err(unknown_template()),
     }
-    Ok(if input.has_messages() { Template::Own } else { Template::Given })
+    if !input.has_messages() {
+        return Ok(Template::Given);
+    }
+
+    // the tools stand in the system prompt, and go with it
+    let drops_tools = options.messages().system_message == Some(SystemMessage::Drop);
+    if !drops_tools && !encoder.shows_tools() && input.conversation(0).iter().any(declares_tools) {
+        return Err(unread_error(TOOLS));
+    }
+    Ok(Template::Own)
 }
 
 /// True if a prompt is in the model's own template.
@@ -74,22 +83,12 @@ pub(super) fn is_own_prompt(prompt: &str, encoder: &Encoder) -> bool {
 }
 
 /// Returns the messages of a text. Fails if the model would read the markup of its prompt as the words of a message.
-fn parse_rollout(
-    text: &str,
-    prompt: Option<&str>,
-    reading: ReadOptions,
-    encoder: &Encoder,
-) -> Result<Input, ItemError> {
+fn parse_rollout(text: &str, prompt: Option<&str>, reading: ReadOptions) -> Result<Input, ItemError> {
     let parsed = Input::from_rendered(text, prompt, reading)?;
     if !split_rollout(text, prompt).is_some_and(|(prompt, _)| has_template(prompt)) {
         return Ok(parsed);
     }
-
-    let parsed = without_prompt_text(parsed).ok_or_else(unknown_template)?;
-    if !encoder.shows_tools() && parsed.conversation(0).iter().any(declares_tools) {
-        return Err(unread_error(TOOLS));
-    }
-    Ok(parsed)
+    without_prompt_text(parsed).ok_or_else(unknown_template)
 }
 
 /// Returns the messages of a text with foreign markers, if a model without a chat template can read them.

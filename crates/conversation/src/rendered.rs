@@ -143,6 +143,13 @@ pub fn begins_known_prompt(text: &str) -> bool {
         .is_some_and(|(role, _)| template.parse_role(role).is_ok())
 }
 
+/// True if the turn before a prompt's last header lacks its end.
+pub fn has_open_turn(prompt: &str) -> bool {
+    find_header_template(strip_start_tokens(prompt)).is_some_and(|template| {
+        prompt.rsplit_once(template.open).is_some_and(|(turns, _)| !turns.trim_end().ends_with(template.close))
+    })
+}
+
 /// True for the system message of a rendered prompt in which the template has declared tools.
 pub fn declares_tools(message: &Message) -> bool {
     message.is_system() && TOOL_DECLARATIONS.iter().any(|declaration| message.text().contains(declaration))

@@ -198,6 +198,11 @@ fn a_prompt_that_llama_factory_has_cut_is_no_error() {
         assert_eq!(header(&head, "x-assay-guesses"), guess);
         assert_eq!(ask("missing=-50&reasoning=drop").1["scores"], json!([-50.0]));
     }
+
+    for (prompt, header) in [(&CHATML[..24], "<|im_start|>assistant"), (&GEMMA[..27], "<start_of_turn>model")] {
+        let body = json!({"messages": [format!("{prompt} it?\n{header}\n8")]});
+        assert_eq!(post(&up.endpoint, "/v1/score/evaluation?missing=-50", &body).1["scores"], json!([-50.0]));
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@
 
 use conversation::{
     Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, SystemMessage, TOOLS, begins_known_prompt,
-    declares_tools, has_template, split_rollout, unread_error,
+    declares_tools, has_open_turn, has_template, split_rollout, unread_error,
 };
 use prompt::Encoder;
 
@@ -56,11 +56,13 @@ pub(super) fn read_rollout(
         return Ok(Template::Given);
     }
 
+    // after a cut prompt, the response may write the assistant's header
+    let is_whole = |found: &str| prompt.is_some() || !has_open_turn(found);
     match split_rollout(text, prompt) {
-        Some(_) => *input = parse_rollout(text, prompt, reading.with_whole_responses())?,
+        Some((found, _)) if is_whole(found) => *input = parse_rollout(text, prompt, reading.with_whole_responses())?,
         // LLaMA-Factory cuts the end of a long prompt, and never retries
-        None if begins_known_prompt(text) || own.begins(text) => input.start.lacks_answer = true,
-        None => return Err(unknown_template()),
+        _ if begins_known_prompt(text) || own.begins(text) => input.start.lacks_answer = true,
+        _ => return Err(unknown_template()),
     }
     if !input.has_messages() {
         return Ok(Template::Given);

@@ -117,6 +117,11 @@ fn an_own_template_needs_no_parser() {
     }
     assert_eq!(rewards(&up, "reasoning=drop", prompt, "<think>Hm.</think>It is 8."), of_messages(&up, "It is 8."));
 
+    let quoted = format!("Explain this: {prompt} 8");
+    let [_, (path, body, _), _] = requests(&quoted, "No.");
+    let messages = json!({"prompt": [{"role": "user", "content": quoted}], "response": "No."});
+    assert_eq!(post(&up.endpoint, path, &body), post(&up.endpoint, path, &messages));
+
     let cut = json!({"messages": ["BEGINNING OF CONVERSATION: USER: What is"]});
     assert_eq!(post(&up.endpoint, "/v1/score/evaluation?missing=-50", &cut).1["scores"][0], -50.0);
 }

@@ -29,7 +29,7 @@ use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
-use super::rollout::{is_own_prompt, read_rollout};
+use super::rollout::read_rollout;
 use super::scores::{
     ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
 };
@@ -240,7 +240,9 @@ impl DialectRequest {
 
     /// True if a chat template has rendered a prompt. The model's own template may have no special tokens.
     pub(crate) fn is_rendered(&self, prompt: &str) -> Result<bool, Problem> {
-        Ok(is_rendered(prompt) || is_own_prompt(prompt, &self.reward()?.first_model().encoder))
+        let reward = self.reward()?;
+        let own = reward.first_model().encoder.own_template();
+        Ok(is_rendered(prompt) || own.is_some_and(|own| own.begins(prompt) && own.has_rendered(prompt)))
     }
 
     /// Returns the timeout that the client has chosen: that of the address, or else that of a header.

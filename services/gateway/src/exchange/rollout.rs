@@ -77,7 +77,7 @@ pub(super) fn read_rollout(
 }
 
 /// True if a prompt is in the model's own template.
-pub(super) fn is_own_prompt(prompt: &str, encoder: &Encoder) -> bool {
+fn is_own_prompt(prompt: &str, encoder: &Encoder) -> bool {
     // the messages may quote the markers of another template, or the other way round
     encoder
         .own_template()

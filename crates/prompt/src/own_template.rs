@@ -139,6 +139,8 @@ impl OwnTemplate {
     fn last_turn(&self, answer: &str) -> String {
         let has_reasoning = answer.trim_start().starts_with(THINK_OPEN) || answer.contains(THINK_CLOSE);
         let reasoning = if has_reasoning { "" } else { &self.empty_reasoning };
+        // the block's own line breaks replace those of the answer
+        let answer = if reasoning.is_empty() { answer } else { answer.trim_start_matches('\n') };
         [reasoning, if self.trims { answer.trim_matches(is_space) } else { answer }, &self.ending].concat()
     }
 }

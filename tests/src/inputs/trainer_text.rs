@@ -80,6 +80,8 @@ fn a_text_in_the_own_template_keeps_its_tokens_and_guesses() {
         assert_eq!(rewards(&up, "", &prompt, response), rewards(&up, "template=given", &prompt, &ended));
     }
 
+    assert_eq!(rewards(&up, "", CHATML, "\n8"), of_messages(&up, "\n8"));
+
     let episode = json!({"prompt": prompt, "response": format!("{call}8")});
     let (head, _) = post_with_head(&up.endpoint, "/slime/reward", &episode);
     assert_eq!(

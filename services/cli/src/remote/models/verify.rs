@@ -197,7 +197,7 @@ impl Verification {
             None => {}
         }
         if let Some((_, miss)) = &self.worst_miss {
-            let hint = if self.all.is_rounding() { "; the rounding of bf16 can explain that much" } else { "" };
+            let hint = if self.all.is_rounding() { "; the rounding of bf16 or int8 can explain that much" } else { "" };
             problems.push(format!("{miss} (--tolerance){hint}"));
         }
         if !self.without_tolerance.is_rounding() {

@@ -60,7 +60,7 @@ impl BenchRun {
             schedule,
             end: measure_from + args.duration,
             response_timeout: args.timeout,
-            totals: BenchTotals::new(measure_from, conversations_per_call)?,
+            totals: BenchTotals::new(start, measure_from, conversations_per_call)?,
             open_calls: JoinSet::new(),
             calls_sent: 0,
             progress: ProgressBar::new((args.warmup + args.duration).as_millis() as u64),

@@ -33,6 +33,8 @@ pub(super) struct FinishedWork {
 /// The totals of all calls that are due after the warm-up.
 pub(super) struct BenchTotals {
     measure_from: Instant,
+    /// The last response of the warm-up, or else its start. The server has spent the time since then on `work`.
+    work_from: Instant,
     last_response: Instant,
     conversations_per_call: usize,
 
@@ -127,10 +129,11 @@ impl FinishedWork {
 
 impl BenchTotals {
     /// Counts calls that are due at `measure_from` or later.
-    pub(super) fn new(measure_from: Instant, conversations_per_call: usize) -> Result<Self> {
+    pub(super) fn new(start: Instant, measure_from: Instant, conversations_per_call: usize) -> Result<Self> {
         Ok(Self {
             measure_from,
-            last_response: measure_from,
+            work_from: start,
+            last_response: start,
             conversations_per_call,
             started: 0,
             calls: 0,
@@ -155,9 +158,9 @@ impl BenchTotals {
     /// Adds the result of a call.
     pub(super) fn add(&mut self, call: FinishedCall) {
         self.last_response = self.last_response.max(call.finished);
-        if call.finished >= self.measure_from
-            && let Ok((results, _)) = &call.result
-        {
+        if call.finished < self.measure_from {
+            self.work_from = self.work_from.max(call.finished);
+        } else if let Ok((results, _)) = &call.result {
             self.work.add(results);
         }
         if call.due < self.measure_from {
@@ -202,9 +205,9 @@ impl BenchTotals {
         (self.started - self.calls) * self.conversations_per_call as u64
     }
 
-    /// Returns the time from the end of the warm-up to the last response.
+    /// Returns the time from the last response of the warm-up to the last of all.
     pub(super) fn seconds(&self) -> f64 {
-        (self.last_response - self.measure_from).as_secs_f64()
+        (self.last_response - self.work_from).as_secs_f64()
     }
 }
 

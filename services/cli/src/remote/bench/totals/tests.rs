@@ -13,7 +13,7 @@ fn result(status: v1::Status) -> v1::Result {
 fn counts_add_up() {
     let start = Instant::now();
     let measure_from = start + Duration::from_secs(1);
-    let mut totals = BenchTotals::new(measure_from, 2).unwrap();
+    let mut totals = BenchTotals::new(start, measure_from, 2).unwrap();
     let timing = v1::Timing { queue_seconds: 0.5, compute_seconds: 1.0 };
     let two_results = || Ok((vec![result(v1::Status::Ok), result(v1::Status::TooLong)], timing));
 
@@ -32,7 +32,7 @@ fn counts_add_up() {
     assert_eq!(totals.work, FinishedWork { conversations: 3, input_tokens: 30, computed_tokens: 12 });
     let count = |status: &str| totals.statuses[status];
     assert_eq!((count("ok"), count("too_long"), count("ResourceExhausted")), (2, 2, 2));
-    assert_eq!(totals.seconds(), 5.0);
+    assert_eq!(totals.seconds(), 6.0);
     assert_eq!(totals.first_failure.as_deref(), Some("too_long: "));
 
     let assert_near = |seconds: f64, expected: f64| assert!((seconds / expected - 1.0).abs() < 2e-3, "{seconds}");
@@ -46,14 +46,14 @@ fn counts_add_up() {
 fn the_throughput_includes_the_backlog_of_the_warm_up() {
     let start = Instant::now();
     let at = |millis: u64| start + Duration::from_millis(millis);
-    let mut totals = BenchTotals::new(at(2001), 1).unwrap();
+    let mut totals = BenchTotals::new(start, at(2900), 1).unwrap();
 
     for second in 1..=20_u64 {
         let result = Ok((vec![result(v1::Status::Ok)], v1::Timing::default()));
         totals.add(FinishedCall { due: at(1000 * second.saturating_sub(8)), finished: at(1000 * second), result });
     }
 
-    assert_eq!((totals.work.conversations, totals.seconds().round()), (18, 18.0));
+    assert_eq!((totals.work.conversations, totals.seconds()), (18, 18.0));
     assert_eq!(totals.calls, 10);
 }
 

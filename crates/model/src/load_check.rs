@@ -114,12 +114,13 @@ impl LoadCheck {
     /// Returns the root mean square of the distances between these outputs of the first part and the CPU's, each
     /// relative to the length of the CPU's. It is infinite if a number is not finite.
     ///
-    /// The largest distance would refuse sound GPUs: where two keys nearly tie in a sharp softmax, rounding alone moves
-    /// a conversation six times as far as the others.
+    /// A single conversation counts with half of its distance, if that is more. The whole would refuse sound GPUs: where
+    /// two keys nearly tie in a sharp softmax, rounding alone moves a conversation six times as far as the others.
     pub fn error(&self, outputs: &[Outputs]) -> f64 {
         let pairs = outputs.iter().zip(self.expected.iter());
-        let squares: f64 = pairs.map(|(found, expected)| self.distance(found, expected.values).powi(2)).sum();
-        (squares / outputs.len() as f64).sqrt()
+        let distances: Vec<f64> = pairs.map(|(found, expected)| self.distance(found, expected.values)).collect();
+        let mean_square = distances.iter().map(|distance| distance.powi(2)).sum::<f64>() / outputs.len() as f64;
+        distances.iter().map(|distance| distance / 2.0).fold(mean_square.sqrt(), f64::max)
     }
 
     /// Returns the largest such distance between two results of the GPUs.

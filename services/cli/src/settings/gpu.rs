@@ -21,7 +21,7 @@ pub(crate) struct GpuSettings {
     #[arg(long, value_name = "N", hide_short_help = true)]
     #[schemars(example = 0)]
     pub(crate) nccl_multiprocessors: Option<usize>,
-    /// Largest relative difference between GPU and CPU that a replica accepts at load; by default 0.03.
+    /// Relative error of the GPU against the CPU that a replica accepts at load; by default 0.03.
     #[arg(long, value_name = "X", hide_short_help = true)]
     #[schemars(example = 0.03)]
     pub(crate) max_load_error: Option<f64>,

@@ -19,6 +19,7 @@ pub(crate) struct Int8Weights {
     /// `[strip][column]`.
     pub(super) scales: Vec<f32>,
     /// The sum of `w0·w1` over the chunks of each column, for Winograd's tile.
+    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only AVX2 has Winograd's tile"))]
     pub(super) own_terms: Vec<i32>,
     /// The inverse of each input's balance, [`normalized`].
     pub(super) input_factors: Vec<f32>,

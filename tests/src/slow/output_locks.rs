@@ -42,6 +42,11 @@ fn a_refused_select_leaves_the_result_of_the_first_one_whole() {
             2,
             &format!("another run is writing {output}"),
         );
+        work.check(
+            &format!("score model --input rows.jsonl --with-input --output {output}"),
+            2,
+            "another run is writing",
+        );
         work.run("select best rows.jsonl --output beside.jsonl");
 
         pipe.write_all(jsonl(work.rows("rows.jsonl")).as_bytes()).unwrap();
@@ -57,6 +62,9 @@ fn a_run_keeps_others_away_until_it_is_killed() {
     for line in [
         "select pairs INPUT --output out",
         "curate INPUT.toml --output out",
+        "score model --input INPUT --output out --threads 1",
+        "decontaminate INPUT --against rows.jsonl --output out",
+        "recipe export trl --model model --pairs INPUT --output out",
         "train model --pairs INPUT --output out --layers 1 --held-out 0.3 --threads 1",
     ] {
         let work = pairs();

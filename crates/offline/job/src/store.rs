@@ -1,20 +1,17 @@
 //! A file of results, one line of JSON each, that a later run can continue.
 //!
-//! A run opens the store and locks it. If the stored header matches its own, it [resumes](ResultStore::resume) after
+//! A run opens the store under the [lock of its output](crate::OutputLock). If the stored header matches its own, it [resumes](ResultStore::resume) after
 //! the last complete line. Otherwise it [clears](ResultStore::clear) the store or gives up. Then it appends lines.
 //!
 //! The caller chooses the types of the header and of the lines. The header is either the first line, or a sidecar
 //! file `<path>.run` if the format must have results only.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::error::Error;
 
 /// A file of results that grows line by line.
 #[derive(Debug)]
@@ -25,9 +22,6 @@ pub struct ResultStore {
     /// Escapes the control characters in a line; `None` unless the file is a terminal.
     escape: Option<fn(&str) -> String>,
 }
-
-/// Maximum number of attempts to lock a file that other runs remove.
-const MAX_LOCK_ATTEMPTS: usize = 3;
 
 // === impl ResultStore ===
 
@@ -72,34 +66,6 @@ impl ResultStore {
         Ok(self.writer.get_ref().metadata()?.len() == 0)
     }
 
-    /// Locks the file against other runs until the store is dropped. Returns false if another run has the lock. A file
-    /// system without locks is no reason to refuse a run.
-    #[must_use]
-    pub fn try_lock(&self) -> bool {
-        !matches!(self.writer.get_ref().try_lock(), Err(TryLockError::WouldBlock))
-    }
-
-    /// Locks the file that has the store's path now. Until then, another run may remove it, and a third create it again.
-    /// An error names `output`.
-    pub(crate) fn lock(&mut self, output: &Path) -> Result<(), Error> {
-        for _ in 0..MAX_LOCK_ATTEMPTS {
-            if self.try_lock() && !self.is_removed() {
-                return Ok(());
-            }
-            if self.is_removed() {
-                *self = Self::open(&self.path).map_err(Error::writing(output))?;
-            }
-        }
-        Err(Error::Locked(output.to_owned()))
-    }
-
-    /// Returns true if the file was removed since it was opened. Another one may have its path by now.
-    pub(crate) fn is_removed(&self) -> bool {
-        let Ok(opened) = self.writer.get_ref().metadata() else { return false };
-        let is_same = |named: fs::Metadata| named.dev() == opened.dev() && named.ino() == opened.ino();
-        self.is_resumable && !fs::metadata(&self.path).is_ok_and(is_same)
-    }
-
     /// Passes each complete line to `read_line`, with its number and its line end. New lines follow the last of them:
     /// an incomplete line, which a killed process may have left, is cut off.
     ///
@@ -130,7 +96,7 @@ impl ResultStore {
         self.truncate(0)
     }
 
-    /// Replaces all lines, as [`replace_file`] does. The store stays locked, and new lines follow these.
+    /// Replaces all lines, as [`replace_file`] does. New lines follow these.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -180,8 +146,7 @@ impl ResultStore {
     }
 }
 
-/// Replaces a file, or the target of a link, so that a full disk or a kill leaves the old contents. Returns the new file,
-/// which is locked before it gets the name.
+/// Replaces a file, or the target of a link, so that a full disk or a kill leaves the old contents. Returns the new file.
 ///
 /// # Errors
 /// If the file cannot be written.
@@ -190,8 +155,6 @@ pub fn replace_file(path: &Path, contents: &[u8]) -> io::Result<File> {
     let temporary = path.with_added_extension("new");
 
     let replaced = File::create(&temporary).and_then(|mut file| {
-        // a file system without locks is no reason to fail
-        let _ = file.try_lock();
         file.write_all(contents)?;
         // NFS reports an exceeded quota only here
         file.sync_all()?;

@@ -28,10 +28,12 @@ use std::process::ExitCode;
 use anyhow::{Result, ensure};
 use clap::Subcommand;
 use indicatif::{ProgressBar, ProgressStyle};
+use job::OutputLock;
 use records::{BadRows, Writer};
 use serde::{Deserialize, Serialize};
 
 use self::new_folder::remove_after_failure;
+use crate::score::write_file;
 
 /// The research commands.
 #[derive(Debug, Subcommand)]
@@ -58,18 +60,29 @@ struct InputFile {
 pub(crate) fn run(command: &Command) -> Result<ExitCode> {
     match command {
         Command::Eval(args) => match &args.output {
-            Some(folder) => remove_after_failure(folder, || eval::run(args)),
+            Some(folder) => write_folder(folder, || eval::run(args)),
             None => eval::run(args),
         },
-        Command::Curate(args) => remove_after_failure(&args.output, || curate::run(args)),
-        Command::Decontaminate(args) => remove_after_failure(&args.output, || decontaminate::run(args)),
-        Command::Fit(args) => remove_after_failure(&args.output, || fit::run(args)),
-        Command::Select(args) => select::run(args),
-        Command::Calibrate(args) => calibrate::run(args),
-        Command::Recipe(args) => recipe::run(args),
+        Command::Curate(args) => write_folder(&args.output, || curate::run(args)),
+        Command::Decontaminate(args) => write_folder(&args.output, || decontaminate::run(args)),
+        Command::Fit(args) => write_folder(&args.output, || fit::run(args)),
+        Command::Select(args) => write_file(&args.output, || select::run(args)),
+        Command::Calibrate(args) => write_file(&args.output, || calibrate::run(args)),
+        Command::Recipe(args) => {
+            let recipe::args::Command::Export(export) = &args.command;
+            write_folder(&export.output, || recipe::run(args))
+        }
         #[cfg(feature = "train")]
-        Command::Train(args) => remove_after_failure(&args.output, || train::run(args)),
+        Command::Train(args) => write_folder(&args.output, || train::run(args)),
     }
+}
+
+/// Runs a command under the lock of its output folder.
+fn write_folder(folder: &Path, command: impl FnOnce() -> Result<ExitCode>) -> Result<ExitCode> {
+    remove_after_failure(folder, || {
+        let _lock = OutputLock::folder(folder)?;
+        command()
+    })
 }
 
 // === impl InputFile ===

@@ -47,7 +47,7 @@ pub(crate) const STANDARD_STREAM: &str = "-";
 
 /// Runs the command.
 pub(crate) fn run(args: &Args) -> Result<ExitCode> {
-    let has_failed = match block_on(score(args)) {
+    let has_failed = match write_file(&args.output, || block_on(score(args))) {
         Ok(stats) => stats.failed > 0,
         // the reader of the output has left on purpose, as `head` does, and needs no message
         Err(error) if error.downcast_ref().is_some_and(job::Error::is_broken_pipe) => true,
@@ -55,6 +55,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     };
 
     Ok(ExitCode::from(if has_failed { crate::EXIT_SOME_FAILED } else { 0 }))
+}
+
+/// Runs a command under the lock of its output file.
+pub(crate) fn write_file<T>(output: &Path, command: impl FnOnce() -> Result<T>) -> Result<T> {
+    let _lock = if output == Path::new(STANDARD_STREAM) { None } else { job::OutputLock::file(output)? };
+    command()
 }
 
 async fn score(args: &Args) -> Result<job::ScoreStats> {

@@ -110,17 +110,14 @@ impl ScoreFile {
         self.store.is_resumable()
     }
 
-    /// Locks the file. Keeps the lines of an interrupted run with the same header, and clears any other contents.
+    /// Keeps the lines of an interrupted run with the same header, and clears any other contents.
     ///
     /// A run without a header neither resumes nor can be resumed. `earlier_fingerprints` are those that earlier releases
     /// gave to the same weights.
     ///
     /// # Errors
-    /// If another run is writing the file, or an interrupted run has another header or damaged lines.
+    /// If an interrupted run has another header or damaged lines.
     pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
-        let path = self.store.path().to_owned();
-        self.store.lock(&path)?;
-
         let Some(header) = header else {
             self.store.clear()?;
             self.store.remove_sidecar();
@@ -300,7 +297,7 @@ impl Drop for ScoreFile {
     /// Removes the temporary file if the run has ended before its first line.
     fn drop(&mut self) {
         let is_unused = self.store.path() != self.path && self.rows() == 0 && self.store.is_empty().unwrap_or(false);
-        if is_unused && self.store.try_lock() && !self.store.is_removed() {
+        if is_unused {
             let _ = fs::remove_file(self.store.path());
             self.store.remove_sidecar();
         }

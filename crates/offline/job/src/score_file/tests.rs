@@ -143,7 +143,7 @@ fn lines_that_a_released_version_left_under_the_name_of_a_table_are_continued() 
 }
 
 #[test]
-fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run() {
+fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_an_earlier_run() {
     let folder = tempfile::tempdir().unwrap();
     let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, false).unwrap();
     let file_count = || fs::read_dir(folder.path()).unwrap().count();
@@ -152,11 +152,8 @@ fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run()
     open().begin(Some(&header()), &[]).unwrap();
     assert_eq!(file_count(), 0);
 
-    // other runs end before this one has the lock, and while it has it
     let mut file = open();
-    drop(open());
     file.begin(Some(&header()), &[]).unwrap();
-    assert!(matches!(open().begin(Some(&header()), &[]), Err(Error::Locked(_))));
     file.accept(failed_row(1)).unwrap();
     drop(file);
 
@@ -164,26 +161,6 @@ fn a_run_without_lines_leaves_no_temporary_file_and_spares_that_of_another_run()
     let mut resumed = open();
     resumed.begin(Some(&header()), &[]).unwrap();
     assert_eq!(resumed.rows(), 1);
-}
-
-#[test]
-fn a_run_whose_file_was_removed_neither_takes_nor_removes_that_of_a_later_run() {
-    let folder = tempfile::tempdir().unwrap();
-    let open = || ScoreFile::open(&folder.path().join("scores.csv"), Output::Score, false).unwrap();
-    let mut waiting = open();
-    let leaving = open();
-    drop(open());
-
-    let mut later = open();
-    later.begin(Some(&header()), &[]).unwrap();
-    later.accept(failed_row(1)).unwrap();
-    later.flush().unwrap();
-
-    drop(leaving);
-    assert!(matches!(waiting.begin(Some(&header()), &[]), Err(Error::Locked(_))));
-    drop(waiting);
-    later.finish(&JoinedInput::default()).unwrap();
-    assert!(fs::read_to_string(folder.path().join("scores.csv")).unwrap().contains("bad"));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Tests that a store continues after its last complete line, and that only one run writes it.
+//! Tests that a store continues after its last complete line.
 
 use super::*;
 
@@ -40,27 +40,4 @@ fn clearing_a_resumed_store_starts_at_the_first_byte() {
     store.flush().unwrap();
 
     assert_eq!(fs::read_to_string(&path).unwrap(), "[2]\n");
-}
-
-#[test]
-fn a_second_run_cannot_take_the_lock() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("results.jsonl");
-    let first = ResultStore::open(&path).unwrap();
-    let second = ResultStore::open(&path).unwrap();
-
-    assert!(first.try_lock());
-    assert!(!second.try_lock());
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-fn a_file_that_cannot_be_locked_is_not_taken_for_that_of_another_run() {
-    use std::os::unix::fs::OpenOptionsExt as _;
-    const O_PATH: i32 = 0o1000_0000;
-
-    let folder = tempfile::tempdir().unwrap();
-    let file = File::options().read(true).custom_flags(O_PATH).open(folder.path()).unwrap();
-    assert!(matches!(file.try_lock(), Err(TryLockError::Error(_))));
-    assert!(ResultStore::from_stream(folder.path(), file).try_lock());
 }

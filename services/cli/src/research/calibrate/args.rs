@@ -48,7 +48,7 @@ pub(crate) struct Calibrate {
 
     /// Reward file to write. It replaces only an unedited one from this command
     #[arg(long, value_name = "FILE")]
-    pub(super) output: PathBuf,
+    pub(crate) output: PathBuf,
 
     /// Keep the weights, and scale each part from 0 for its lowest score to 1 for its highest, as MetaMetrics does
     #[arg(long)]

@@ -13,7 +13,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, anyhow};
 use curate::Recipe;
-use job::OutputLock;
 
 use self::args::Curate as Args;
 use self::dataset::Dataset;
@@ -26,7 +25,6 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let mut recipe = load_recipe(args)?;
     let input_files = resolve_files(&mut recipe, args)?;
     check_inputs_outside(input_files.values(), &args.output)?;
-    let _lock = OutputLock::folder(&args.output)?;
 
     let mut manifest =
         Manifest { recipe: records::sha256(&args.recipe)?, without: args.without.clone(), ..Manifest::default() };

@@ -44,7 +44,7 @@ pub(super) struct ComparisonStore {
 // === impl OpenedStore ===
 
 impl OpenedStore {
-    /// Locks the scores in a folder and reads existing ones. Without a folder, scores are kept only in memory.
+    /// Reads the existing scores in a folder. Without a folder, scores are kept only in memory.
     pub(super) fn open(folder: Option<&Path>) -> Result<Self> {
         let Some(folder) = folder else { return Ok(Self::default()) };
         create_folder(folder)?;
@@ -126,12 +126,9 @@ impl OpenedStore {
     }
 }
 
-/// Opens and locks a file of scores, and reads its complete lines.
+/// Opens a file of scores, and reads its complete lines.
 fn resume_file(path: &Path) -> io::Result<(ResultStore, Results)> {
     let mut file = ResultStore::open(path)?;
-    if !file.try_lock() {
-        return Err(io::Error::other("another run is writing it"));
-    }
 
     let mut start = Vec::new();
     File::open(path)?.take(HEADER_START.len() as u64).read_to_end(&mut start)?;

@@ -17,11 +17,11 @@ use crate::research::training_args::{ObjectiveArgs, OptimiserArgs};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Recipe {
     #[command(subcommand)]
-    pub(super) command: Command,
+    pub(crate) command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Command {
+pub(crate) enum Command {
     Export(Export),
 }
 
@@ -54,7 +54,7 @@ pub(super) enum Command {
         "Highest learning rate; the report uses 2e-6 for models of 8B and 1e-6 for 27B"
     ))
 )]
-pub(super) struct Export {
+pub(crate) struct Export {
     /// Trainer to write the files for
     pub(super) trainer: Trainer,
 

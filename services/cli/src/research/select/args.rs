@@ -47,7 +47,7 @@ pub(crate) struct Select {
 
     /// File for the rows; its extension sets the format, as for `assay score`
     #[arg(long, value_name = "FILE")]
-    pub(super) output: PathBuf,
+    pub(crate) output: PathBuf,
 
     /// Column whose value the rows of a group share, such as sample.group or the task of episodes [default: the prompt]
     #[arg(long, value_name = "COLUMN")]

@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use anyhow::{Result, anyhow, bail, ensure};
 use conversation::ColumnNames;
 use curate::Ranking;
-use job::{OutputLock, ScoreSet};
+use job::ScoreSet;
 use records::Writer;
 
 use self::args::{Select as Args, SelectionKind};
@@ -51,7 +51,6 @@ pub(super) fn run(args: &Args) -> Result<ExitCode> {
         files = sources::files(&files, &hub)?;
     }
     check_output(&args.output, &files)?;
-    let _lock = OutputLock::file(&args.output)?;
 
     // several files would each need the record of their weights
     if files.len() > 1 {

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use anyhow::{Result, anyhow, bail};
 use assembly::{OpenModel, Variant};
 use checkpoint::Phase;
-use job::{ChangedField, Finding, Findings, OutputLock};
+use job::{ChangedField, Finding, Findings};
 use model::StoredWeights;
 use records::BadRows;
 use serde::Serialize;
@@ -63,8 +63,6 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     threads::set_up(args.threads);
 
     let mut spec = args.backbone.resolve()?;
-    // before the state is read, which another run may still change
-    let _lock = OutputLock::folder(&args.output)?;
     let saved = RunState::read(&args.output)?;
     let saved_origin = saved.as_ref().map_or(Value::Null, |saved| saved.origin.clone());
     let (classifier, reading) = open_base(&mut spec, &saved_origin)?;

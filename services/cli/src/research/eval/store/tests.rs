@@ -74,7 +74,6 @@ fn reopening_a_store_keeps_only_complete_records() {
     for number in 1..=3 {
         store.add(comparison(number), "f").unwrap();
     }
-    assert_refused(open(&folder), "another run");
     drop(store);
 
     let path = folder.path().join(SCORES_FILE);

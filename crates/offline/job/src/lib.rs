@@ -49,4 +49,4 @@ pub use self::score_file::{
 };
 pub use self::scoring::{JobSummary, RowSink, ScoredRows, ScoringJob};
 pub use self::stats::ScoreStats;
-pub use self::store::{ResultStore, replace_file, sidecar_path};
+pub use self::store::{ResultStore, sidecar_path};

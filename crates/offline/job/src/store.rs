@@ -10,8 +10,11 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
+use records::Writer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::error::Result;
 
 /// A file of results that grows line by line.
 #[derive(Debug)]
@@ -96,12 +99,13 @@ impl ResultStore {
         self.truncate(0)
     }
 
-    /// Replaces all lines, as [`replace_file`] does. New lines follow these.
+    /// Replaces all lines atomically, also behind a link. New lines follow these.
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn replace(&mut self, lines: &[u8]) -> io::Result<()> {
-        self.writer = BufWriter::new(replace_file(&self.path, lines)?);
+    pub fn replace(&mut self, lines: &str) -> Result<()> {
+        Writer::replace(&self.path.canonicalize()?, lines)?;
+        self.writer = BufWriter::new(File::options().append(true).open(&self.path)?);
         Ok(())
     }
 
@@ -130,38 +134,16 @@ impl ResultStore {
         self.writer.flush()
     }
 
-    pub(crate) fn sidecar_path(&self) -> PathBuf {
-        sidecar_path(&self.path)
-    }
-
-    pub(crate) fn write_sidecar(&self, header: &impl Serialize) -> io::Result<()> {
-        replace_file(&self.sidecar_path(), &serde_json::to_vec(header)?).map(drop)
+    pub(crate) fn write_sidecar(&self, header: &impl Serialize) -> Result<()> {
+        Ok(Writer::replace(&sidecar_path(&self.path), &serde_json::to_string(header)?)?)
     }
 
     /// Removes the sidecar file if there is one, so that no later run continues these lines.
     pub(crate) fn remove_sidecar(&self) {
         if self.is_resumable {
-            let _ = fs::remove_file(self.sidecar_path());
+            let _ = fs::remove_file(sidecar_path(&self.path));
         }
     }
-}
-
-/// Replaces a file, or the target of a link, so that a full disk or a kill leaves the old contents. Returns the new file.
-///
-/// # Errors
-/// If the file cannot be written.
-pub fn replace_file(path: &Path, contents: &[u8]) -> io::Result<File> {
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let temporary = path.with_added_extension("new");
-
-    let replaced = File::create(&temporary).and_then(|mut file| {
-        file.write_all(contents)?;
-        // NFS reports an exceeded quota only here
-        file.sync_all()?;
-        fs::rename(&temporary, &path)?;
-        Ok(file)
-    });
-    replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 /// Returns the path of the file with the header of a store.

@@ -86,6 +86,17 @@ impl Writer {
         Ok(Self { path: path.to_owned(), temporary, output, typed_for: None })
     }
 
+    /// Replaces a file with a text, so that a full disk or a kill leaves the old contents. It ends with one line end.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn replace(path: &Path, text: &str) -> Result<(), Error> {
+        let mut writer = Self::create(path)?;
+        let temporary = writer.temporary.clone();
+        let written = if text.is_empty() { Ok(()) } else { writer.write_line(text.trim_end()) };
+        written.and_then(|()| writer.finish()).inspect_err(|_| drop(fs::remove_file(temporary)))
+    }
+
     /// Makes a table state the types of ids and conversations that would be misread with these names.
     #[must_use]
     pub fn with_cell_types(self, names: ColumnNames) -> Self {

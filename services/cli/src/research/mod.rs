@@ -120,9 +120,7 @@ fn check_inputs_outside<'a>(inputs: impl IntoIterator<Item = &'a PathBuf>, outpu
 
 /// Replaces a file atomically. It ends with exactly one line end.
 fn write_text(path: &Path, text: &str) -> Result<()> {
-    let mut writer = Writer::create(path)?;
-    writer.write_line(text.trim_end())?;
-    Ok(writer.finish()?)
+    Ok(Writer::replace(path, text)?)
 }
 
 /// Replaces a file atomically with indented JSON.

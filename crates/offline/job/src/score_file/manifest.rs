@@ -9,10 +9,9 @@ use conversation::Policy;
 use serde::{Deserialize, Serialize};
 
 use super::header::ScoreHeader;
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::part::RowRange;
 use crate::stats::ScoreStats;
-use crate::store::replace_file;
 
 /// The origin and the totals of a finished score file.
 #[derive(Debug, Serialize, Deserialize)]
@@ -84,7 +83,7 @@ impl ScoreManifest {
     pub(super) fn write(&self, scores: &Path) -> Result<()> {
         let path = manifest_path(scores);
         let json = serde_json::to_string_pretty(self)? + "\n";
-        replace_file(&path, json.as_bytes()).map(drop).map_err(Error::writing(&path))
+        Ok(records::Writer::replace(&path, &json)?)
     }
 }
 

@@ -146,7 +146,7 @@ impl ScoreFile {
 
     fn write_sidecar(&self, header: ScoreHeader) -> Result<()> {
         let header = ScoreHeader { readers: self.readers.clone(), ..header };
-        self.store.write_sidecar(&header).map_err(Error::writing(&self.store.sidecar_path()))
+        self.store.write_sidecar(&header)
     }
 
     fn resume(&mut self) -> Result<()> {

@@ -60,7 +60,7 @@ fn the_header_is_stored_until_the_file_is_complete() {
     let mut file = open(&folder);
 
     file.begin(Some(&header()), &[]).unwrap();
-    assert_eq!(fs::read_to_string(&sidecar).unwrap(), STORED_HEADER.replace('}', r#","reader":4}"#));
+    assert_eq!(fs::read_to_string(&sidecar).unwrap().trim_end(), STORED_HEADER.replace('}', r#","reader":4}"#));
 
     file.finish(&JoinedInput::default()).unwrap();
     assert!(!sidecar.exists());
@@ -187,7 +187,7 @@ fn the_readers_of_all_runs_and_gateways_outlast_further_interruptions() {
     drop(file);
 
     let sidecar = fs::read_to_string(folder.path().join("scores.jsonl.run")).unwrap();
-    assert!(sidecar.ends_with(r#""reader":5,"readers":[0,4,5]}"#), "{sidecar}");
+    assert!(sidecar.trim_end().ends_with(r#""reader":5,"readers":[0,4,5]}"#), "{sidecar}");
 
     let mut rolled_back = open(&folder);
     rolled_back.begin(Some(&header()), &[]).unwrap();

@@ -179,7 +179,7 @@ impl ComparisonStore {
         for comparison in self.scored.values() {
             lines += &(serde_json::to_string(comparison)? + "\n");
         }
-        file.replace(lines.as_bytes()).map_err(job::Error::writing(file.path()))
+        file.replace(&lines)
     }
 
     /// Stores the scores of a comparison. The first one sets the fingerprint that all others must have.

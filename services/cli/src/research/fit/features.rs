@@ -261,8 +261,8 @@ impl FeatureCache {
     }
 
     fn write_note(&self, origin: &Origin, is_complete: bool) -> Result<()> {
-        let json = serde_json::to_vec(&(origin, is_complete))?;
-        job::replace_file(&self.note, &json).map(drop).context("cannot record the origin of the features")
+        let json = serde_json::to_string(&(origin, is_complete))?;
+        records::Writer::replace(&self.note, &json).context("cannot record the origin of the features")
     }
 }
 

@@ -1,8 +1,9 @@
 //! Finds input files: files, folders and patterns on disk, and datasets of the hub.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Error, Result, anyhow, bail};
+use anyhow::{Error, Result, anyhow, ensure};
 use checkpoint::HubOptions;
 use records::Rows;
 
@@ -56,7 +57,7 @@ pub(crate) fn check_splits_in(base: &Path, name: &Path, stored_hashes: &dyn Fn()
     let patterns = Vec::from_iter(patterns.iter().map(|pattern| format!("'{}'", name.join(pattern).display())));
     let problem = format!("{} has several splits", folder.display());
     let advice = format!("name one of them, as {}", patterns.join(" or "));
-    anyhow::ensure!(are_stored(&files, &stored_hashes()), "{problem}: {advice}");
+    ensure!(are_stored(&files, &stored_hashes()), "{problem}: {advice}");
     tracing::warn!("{problem}, and the run in --output began with all: for a new run, {advice}");
     Ok(())
 }
@@ -100,7 +101,7 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
     })?;
 
     if name.is_dir() {
-        check_not_delta(name, &files)?;
+        check_not_versioned(name, &files)?;
     }
 
     let leftovers = Vec::from_iter(files.iter().filter(|file| is_left_by_decontamination(file)));
@@ -132,15 +133,28 @@ fn find_on_disk(name: &Path, run: Run<'_>) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Refuses a folder that is a Delta table, holds one, or is a partition of one. Only its log tells which rows exist.
-fn check_not_delta(folder: &Path, files: &[PathBuf]) -> Result<()> {
-    let tables = files.iter().filter_map(|file| file.ancestors().nth(1 + records::partitions(file).count()));
-    let Some(table) = tables.chain([folder]).find(|table| table.join("_delta_log").is_dir()) else { return Ok(()) };
-    bail!(
-        "{0} is a Delta table, whose files also hold deleted rows: write its current rows as Parquet, as in `python3 -c \
-         \"import deltalake; deltalake.DeltaTable('{0}').to_pandas().to_parquet('rows.parquet')\"`",
-        table.display()
-    )
+/// Refuses a folder that is a Delta or Iceberg table, holds one, or is a part of one. Only its log tells which rows exist.
+fn check_not_versioned(folder: &Path, files: &[PathBuf]) -> Result<()> {
+    let roots = files.iter().filter_map(|file| file.ancestors().nth(1 + records::partitions(file).count()));
+    for root in BTreeSet::from_iter(roots.chain([folder])) {
+        ensure!(
+            !root.join("_delta_log").is_dir(),
+            "{0} is a Delta table, whose files also hold deleted rows: write its current rows as Parquet, as in `python3 \
+             -c \"import deltalake; deltalake.DeltaTable('{0}').to_pandas().to_parquet('rows.parquet')\"`",
+            root.display()
+        );
+
+        let root = root.canonicalize().unwrap_or_default();
+        let table = root.parent().filter(|_| root.ends_with("data")).unwrap_or(&root);
+        let mut logs = table.join("metadata").read_dir().into_iter().flatten().flatten();
+        ensure!(
+            !logs.any(|log| log.file_name().to_string_lossy().contains(".metadata.json")),
+            "{} is an Iceberg table, whose files also hold deleted rows: write its current rows as Parquet, as with \
+             `table.scan().to_pandas().to_parquet('rows.parquet')` in PyIceberg",
+            table.display()
+        );
+    }
+    Ok(())
 }
 
 /// True for the files beside the clean rows of `assay decontaminate`.
@@ -191,6 +205,26 @@ fn download(name: &str, hub: &HubOptions, default_pattern: &str) -> Result<Vec<P
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_iceberg_table_is_refused_by_any_of_its_folders() {
+        let table = tempfile::tempdir().unwrap();
+        let write = |name: &str| {
+            let file = table.path().join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, "{}").unwrap();
+        };
+        let find = |name: &str| find_on_disk(&table.path().join(name), Run::Part);
+
+        write("data/day=1/00000.parquet");
+        write("metadata/notes.json");
+        assert_eq!(find("data").unwrap().len(), 1);
+
+        write("metadata/00001-5e1f.metadata.json");
+        for name in ["", "data", "data/day=1"] {
+            assert!(find(name).unwrap_err().to_string().contains("is an Iceberg table"), "{name}");
+        }
+    }
 
     #[test]
     fn local_paths_are_not_looked_up_on_the_hub() {

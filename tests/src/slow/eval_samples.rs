@@ -124,6 +124,35 @@ fn a_null_response_counts_alike_in_a_list_and_in_a_row_of_its_own() {
 }
 
 #[test]
+fn labels_of_minus_one_are_wrong_responses() {
+    let work = Workdir::with_rows(single(&grouped()));
+    let text = fs::read_to_string(work.path("rows.jsonl")).unwrap();
+    work.write("minus.jsonl", &text.replace(r#""correct":0"#, r#""correct":-1"#));
+    assert_eq!(work.rows("minus.jsonl").iter().filter(|row| row["correct"] == -1).count(), 12);
+
+    let printed = ["rows", "minus"].map(|name| work.run(&format!("{EVAL} {name}.jsonl --model model")));
+    assert_eq!(printed[0], printed[1]);
+}
+
+#[test]
+fn episodes_are_refused_until_a_column_names_their_task() {
+    let episode = |n: usize| {
+        let turns = ["Guess.".to_owned(), format!("{}?", n.max(2)), "No.".to_owned(), format!("{n}!")];
+        let messages = turns.iter().zip(["user", "assistant"].repeat(2));
+        let messages = Vec::from_iter(messages.map(|(text, role)| json!({"role": role, "content": text})));
+        json!({"messages": messages, "task": n / 4, "correct": n % 2})
+    };
+    let work = Workdir::with_rows((0..12).map(episode));
+    work.check(&format!("{EVAL} rows.jsonl --model ./absent"), 2, "9 of 10 questions have one sample");
+
+    for (column, questions) in [("task", 3), ("prompt", 10)] {
+        work.run(&format!("{EVAL} rows.jsonl --model model --group-by {column} --output out"));
+        assert_eq!(evaluation(&work, "out")["curve"][0]["questions"], questions);
+    }
+    work.check(&format!("{EVAL} --offline-scores out/scored.jsonl"), 2, "--group-by");
+}
+
+#[test]
 fn the_results_of_another_run_are_not_replaced() {
     let work = Workdir::with_rows(grouped());
     work.run(&format!("{EVAL} rows.jsonl --model model --output results"));
@@ -140,11 +169,17 @@ fn mistakes_are_named_before_a_model_is_loaded() {
         "rated.jsonl",
         &jsonl([json!({"prompt": "a", "responses": ["b", "c"], "correct": [5, 1], "one": true})]),
     );
+    let labelled = |label: Value| json!({"prompt": "a", "response": "b", "correct": label, "text": "wrong"});
+    work.write("three.jsonl", &jsonl([1, 0, -1].map(Value::from).map(labelled)));
     for (line, problem) in [
+        ("eval samples three.jsonl --label correct", "three.jsonl:3: --label correct needs true and false"),
+        ("eval samples three.jsonl --label text", "but has a text"),
+        ("eval samples rows.jsonl --label correct --group-by task", "no value for --group-by"),
+        ("eval pairs rows.jsonl --group-by task", "only for `assay eval samples`"),
         ("eval samples rows.jsonl", "--label correct"),
         ("eval samples rows.jsonl --label right", "no column right"),
         ("eval samples rows.jsonl --label scores", "rename that column"),
-        ("eval samples rated.jsonl --label correct", "1 or 0, but has 5"),
+        ("eval samples rated.jsonl --label correct", "1 and -1, but has 5"),
         ("eval samples rated.jsonl --label one", "each of 2 responses, but its number of values is 1"),
         ("eval pairs rows.jsonl --label correct", "only for `assay eval samples`"),
     ] {

@@ -9,6 +9,7 @@ mod decontaminate;
 mod eval;
 mod fingerprints;
 mod fit;
+mod group_by;
 mod identity;
 mod learning;
 mod new_folder;

@@ -55,9 +55,13 @@ pub(crate) struct Eval {
     #[arg(value_name = "FILE|OWNER/NAME", required_unless_present_any = ["offline_scores", "compare"])]
     pub(crate) files: Vec<PathBuf>,
 
-    /// Column that says which responses of `samples` are right: true or false, or 1 or 0
+    /// Column that says which responses of `samples` are right: true and false, 1 and 0, or 1 and -1
     #[arg(long, value_name = "COLUMN")]
     label: Option<String>,
+
+    /// Column whose value the `samples` of a question share, such as the task of episodes [default: the prompt]
+    #[arg(long, value_name = "COLUMN", hide_short_help = true)]
+    pub(super) group_by: Option<String>,
 
     /// Folder for the output: scores, results in the format of the official tools, a table in Markdown, and a report
     /// for the browser. Scores that are there from the same run are reused
@@ -159,6 +163,7 @@ impl Eval {
     /// Refuses the flags that only samples have.
     pub(super) fn check_flags_of_comparisons(&self) -> Result<()> {
         ensure!(self.label.is_none(), "--label is only for `assay eval samples`");
+        ensure!(self.group_by.is_none(), "--group-by is only for `assay eval samples`");
         for (name, column) in &self.columns.column {
             parse_pair_column(&format!("{name}={column}"), &[RUBRIC_FIELD])
                 .map_err(|problem| anyhow!("--column {name}: {problem}; other names are for `assay eval samples`"))?;

@@ -5,10 +5,10 @@ use curate::{Candidate, GroupKey, RowResponses};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, Row};
 use reward::{ResponseNumber, check_readable, read_numbers};
-use serde_json::Value;
 
 use super::args::Select as Args;
 use super::summary::RowCounts;
+use crate::research::group_by::group_name;
 
 /// A scored file with the flags of the selection.
 pub(super) struct Source<'a> {
@@ -79,7 +79,7 @@ impl<'a> Source<'a> {
             responses => responses?,
         };
         let (group, is_relative) = match &self.args.group_by {
-            Some(column) => (column_key(row, column)?, false),
+            Some(column) => (GroupKey::of(group_name(row, column)?), false),
             None => (responses.prompt_key(), self.scored.file.has_relative_scores() || columns.has_pair_verdict()),
         };
         let values = match &self.args.rank_by {
@@ -152,21 +152,6 @@ fn check_number_columns(row: &Row, responses: usize) -> Result<(), BadRow> {
         }
     }
     Ok(())
-}
-
-/// Returns the key of the rows with the same value in a column.
-fn column_key(row: &Row, column: &str) -> Result<GroupKey, BadRow> {
-    let json = row.present_json(row.find_column(column).unwrap_or(column)).filter(|json| *json != r#""""#);
-    let json = json.ok_or_else(|| row.error(format!("no value for --group-by: {}", row.missing(column).problem)))?;
-
-    let text = match serde_json::from_str(json) {
-        Ok(Value::String(text)) => text,
-        Ok(value @ (Value::Array(_) | Value::Object(_))) => return Ok(GroupKey::of(value)),
-        _ => json.to_owned(),
-    };
-    // a table has the number 7 as a text, and pandas may write it as 7.0
-    let integer = text.strip_suffix(".0").filter(|digits| digits.parse::<i64>().is_ok());
-    Ok(GroupKey::of(integer.unwrap_or(&text)))
 }
 
 /// Returns the value of each response in a column; none if the row lacks it.

@@ -2,6 +2,7 @@
 //!
 //! A model scores the rows as `assay score --with-input` does, so scores of both origins are read in one way.
 
+mod labels;
 mod rows;
 
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
     sources::check_splits(&args.files, &Vec::new)?;
     let files = sources::files(&args.files, &args.scoring.hub.options())?;
-    rows::check_labels(&files, args)?;
+    rows::check_rows(&files, args)?;
 
     let temporary;
     let folder = if let Some(folder) = &args.output {

@@ -1,17 +1,20 @@
-//! Reads labelled samples from scored rows, and groups them by their prompt as `assay select` does.
+//! Reads labelled samples from rows, and groups them as `assay select` does.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use anyhow::{Result, bail, ensure};
-use conversation::{ColumnNames, Conversations, Message, StoredResult};
+use anyhow::{Result, ensure};
+use conversation::{ColumnNames, Conversations, Message, ReadOptions, StoredResult};
 use curate::{GroupKey, RowResponses};
 use evaluate::{Question, Sample};
 use job::{FinishedFile, RowResults, ScoredFile};
 use records::{BadRow, BadRows, Row, Rows};
+use sha2::{Digest as _, Sha256};
 
+use super::labels::LabelColumn;
 use crate::research::eval::args::Eval;
 use crate::research::first_problem;
+use crate::research::group_by::group_name;
 
 const RESPONSE_NAMES: [&str; 2] = ["response", "completion"];
 
@@ -24,64 +27,152 @@ pub(super) struct Questions {
     pub(super) bad_rows: BadRows,
 }
 
+/// Collects the questions of rows.
+struct QuestionReader<'a> {
+    names: &'a ColumnNames,
+    options: ReadOptions,
+    labels: LabelColumn<'a>,
+    group_by: Option<&'a str>,
+    /// The file that has the rows' scores; None before they are scored.
+    scored: Option<&'a FinishedFile>,
+    positions: BTreeMap<GroupKey, usize>,
+    questions: Questions,
+}
+
 impl Questions {
     /// Reads an output of `assay score --with-input`.
     pub(super) fn read(file: &FinishedFile, args: &Eval) -> Result<Self> {
-        let label = args.label()?;
         let scored = ScoredFile::new(file, &args.sample_columns(), args.scoring.limits.messages.policy_format);
-        let mut questions = Self::default();
-        let mut positions = BTreeMap::new();
-
+        let mut reader = QuestionReader::new(&scored.names, scored.options, Some(file), args)?;
         for row in scored.rows()? {
-            let row = row?.and_then(|row| with_response(row, &scored.names));
-            let (row, key, question) =
-                match row.and_then(|row| read_row(&row, &scored, label).map(|(key, question)| (row, key, question))) {
-                    Ok(read) => read,
-                    Err(bad_row) => {
-                        questions.bad_rows.add(bad_row);
-                        continue;
-                    }
-                };
-
-            let is_relative = file.has_relative_scores() || RowResults::new(&row).has_pair_verdict();
-            questions.are_relative |= is_relative;
-            let next = questions.list.len();
-            let position = if is_relative { next } else { *positions.entry(key).or_insert(next) };
-            match questions.list.get_mut(position) {
-                Some(earlier) => earlier.samples.extend(question.samples),
-                None => questions.list.push(question),
-            }
+            reader.add(row?)?;
         }
 
-        let Self { list, bad_rows, .. } = &questions;
-        ensure!(!list.is_empty(), "no row has labelled samples with scores{}", first_problem(bad_rows));
-        let mut samples = list.iter().flat_map(|question| &question.samples);
+        let questions = reader.finish()?;
+        let mut samples = questions.list.iter().flat_map(|question| &question.samples);
         ensure!(samples.any(|sample| sample.score.is_some()), "no response has a score");
-        ensure!(
-            list.iter().any(|question| question.samples.len() > 1),
-            "no prompt has several responses, so there is nothing to pick from: give each row a list in responses, or \
-             repeat its prompt in several rows"
-        );
         Ok(questions)
     }
 }
 
-/// Refuses files in which no row has labels, before a model scores them.
-pub(super) fn check_labels(files: &[PathBuf], args: &Eval) -> Result<()> {
-    let label = args.label()?;
-    ensure!(!job::is_reserved_name(label), "the results would replace the column {label}: rename that column");
+/// Refuses files whose labels or groups would give no result or a wrong one, before a model scores them.
+pub(super) fn check_rows(files: &[PathBuf], args: &Eval) -> Result<()> {
+    for column in [args.label()?].into_iter().chain(args.group_by.as_deref()) {
+        // the results repeat the id of their row
+        let is_replaced = job::is_reserved_name(column) && column != "id";
+        ensure!(!is_replaced, "the results would replace the column {column}: rename that column");
+    }
 
     let options = args.scoring.limits.messages.reading();
     let names = ColumnNames::new(args.sample_columns()).for_reading(options);
-    let mut bad_rows = BadRows::default();
+    let mut reader = QuestionReader::new(&names, options, None, args)?;
     for row in Rows::chain_files(files.iter().map(|file| Rows::open_with_names(file, &names))) {
-        let labels = row.parse().and_then(|row| read_labels(&row, label, &Conversations::read(&row, &names, options)));
-        match labels {
-            Ok(_) => return Ok(()),
-            Err(bad_row) => bad_rows.add(bad_row),
-        }
+        reader.add(row.parse())?;
     }
-    bail!("no row has labelled samples{}", first_problem(&bad_rows))
+    reader.finish().map(drop)
+}
+
+impl<'a> QuestionReader<'a> {
+    fn new(
+        names: &'a ColumnNames,
+        options: ReadOptions,
+        scored: Option<&'a FinishedFile>,
+        args: &'a Eval,
+    ) -> Result<Self> {
+        Ok(Self {
+            names,
+            options,
+            labels: LabelColumn::new(args.label()?),
+            group_by: args.group_by.as_deref(),
+            scored,
+            positions: BTreeMap::new(),
+            questions: Questions::default(),
+        })
+    }
+
+    /// Adds a row, or lists it as left out. Fails at a value that is no label.
+    fn add(&mut self, row: Result<Row, BadRow>) -> Result<()> {
+        if let Ok(row) = &row {
+            self.labels.check(row)?;
+        }
+        if let Err(bad_row) = row.and_then(|row| self.try_add(&with_response(row, self.names)?)) {
+            self.questions.bad_rows.add(bad_row);
+        }
+        Ok(())
+    }
+
+    fn try_add(&mut self, row: &Row) -> Result<(), BadRow> {
+        let (mut key, mut question) = self.read_row(row)?;
+        if let Some(column) = self.group_by.filter(|column| *column != "prompt") {
+            let name = group_name(row, column)?;
+            let hash = Sha256::digest(&name);
+            question.id = u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]]);
+            key = GroupKey::of(name);
+        }
+
+        let is_relative =
+            self.scored.is_some_and(|file| file.has_relative_scores() || RowResults::new(row).has_pair_verdict());
+        self.questions.are_relative |= is_relative;
+        let list = &mut self.questions.list;
+        let position = if is_relative { list.len() } else { *self.positions.entry(key).or_insert(list.len()) };
+        match list.get_mut(position) {
+            Some(earlier) => earlier.samples.extend(question.samples),
+            None => list.push(question),
+        }
+        Ok(())
+    }
+
+    /// Returns the key of a row's prompt, and its samples.
+    fn read_row(&self, row: &Row) -> Result<(GroupKey, Question), BadRow> {
+        let columns = RowResults::new(row);
+        let results = if self.scored.is_some() { columns.read()? } else { Vec::new() };
+        if self.scored.is_some() && columns.lacks_input() {
+            return Err(row.error("it has only results: score the rows again with --with-input"));
+        }
+        let conversations = Conversations::read(row, self.names, self.options);
+        if let (true, Some(Some(problem))) = (conversations.inputs.is_empty(), conversations.failures.first()) {
+            return Err(row.error(problem.to_string()));
+        }
+        let labels = self.labels.read(row, conversations.failures.len())?;
+
+        // a row without any score has a prompt too
+        let stand_in = |failure: &Option<_>| StoredResult { score: failure.is_none().then_some(0.0), guesses: None };
+        let stand_ins = Vec::from_iter(conversations.failures.iter().map(stand_in));
+        let has_score = results.iter().any(|result| result.score.is_some());
+        let prompt = RowResponses::read(row, self.names, self.options, if has_score { &results } else { &stand_ins })?;
+
+        let inputs = conversations.inputs.iter();
+        let mut readable =
+            inputs.flat_map(|input| (0..input.conversation_count()).map(|index| input.conversation(index)));
+        let fallbacks = columns.substitutes();
+        let mut samples = Vec::with_capacity(labels.len());
+        for (index, is_right) in labels.into_iter().enumerate() {
+            let messages = if conversations.failures[index].is_none() { readable.next() } else { None };
+            let fallback = fallbacks.get(index).copied().flatten();
+            let score = results.get(index).and_then(|result| result.score).or(fallback);
+            samples.push(Sample { is_right, score, bytes: messages.iter().flatten().map(Message::bytes).sum() });
+        }
+        Ok((prompt.prompt_key(), Question { id: prompt.prompt_id(), samples }))
+    }
+
+    fn finish(self) -> Result<Questions> {
+        let Questions { list, bad_rows, .. } = &self.questions;
+        ensure!(!list.is_empty(), "no row has labelled samples{}", first_problem(bad_rows));
+
+        let singles = list.iter().filter(|question| question.samples.len() == 1).count();
+        ensure!(
+            singles < list.len(),
+            "no prompt has several responses, so there is nothing to pick from: give each row a list in responses, \
+             repeat its prompt in several rows, or name the column of its task with --group-by"
+        );
+        ensure!(
+            self.group_by.is_some() || 2 * singles <= list.len(),
+            "{singles} of {} questions have one sample: if the rows of a task differ before their last response, as \
+             episodes do, name the task's column with --group-by, and otherwise pass --group-by prompt",
+            list.len()
+        );
+        Ok(self.questions)
+    }
 }
 
 /// Replaces a response that is null, as after a failed generation, by an empty text. The row still has no score.
@@ -95,61 +186,4 @@ fn with_response(row: Row, names: &ColumnNames) -> Result<Row, BadRow> {
         }
         _ => Ok(row),
     }
-}
-
-/// Returns the key of a row's prompt, and its samples.
-fn read_row(row: &Row, file: &ScoredFile<'_>, label: &str) -> Result<(GroupKey, Question), BadRow> {
-    let columns = RowResults::new(row);
-    let results = columns.read()?;
-    if columns.lacks_input() {
-        return Err(row.error("it has only results: score the rows again with --with-input"));
-    }
-    let conversations = Conversations::read(row, &file.names, file.options);
-    let labels = read_labels(row, label, &conversations)?;
-
-    // a row without any score has a prompt too
-    let stand_in = |failure: &Option<_>| StoredResult { score: failure.is_none().then_some(0.0), guesses: None };
-    let stand_ins = Vec::from_iter(conversations.failures.iter().map(stand_in));
-    let has_score = results.iter().any(|result| result.score.is_some());
-    let prompt = RowResponses::read(row, &file.names, file.options, if has_score { &results } else { &stand_ins })?;
-
-    let inputs = conversations.inputs.iter();
-    let mut readable = inputs.flat_map(|input| (0..input.conversation_count()).map(|index| input.conversation(index)));
-    let fallbacks = columns.substitutes();
-    let mut samples = Vec::with_capacity(labels.len());
-    for (index, is_right) in labels.into_iter().enumerate() {
-        let messages = if conversations.failures[index].is_none() { readable.next() } else { None };
-        let fallback = fallbacks.get(index).copied().flatten();
-        let score = results.get(index).and_then(|result| result.score).or(fallback);
-        samples.push(Sample { is_right, score, bytes: messages.iter().flatten().map(Message::bytes).sum() });
-    }
-    Ok((prompt.prompt_key(), Question { id: prompt.prompt_id(), samples }))
-}
-
-/// Returns the label of each conversation.
-fn read_labels(row: &Row, column: &str, conversations: &Conversations) -> Result<Vec<bool>, BadRow> {
-    if let (true, Some(Some(problem))) = (conversations.inputs.is_empty(), conversations.failures.first()) {
-        return Err(row.error(problem.to_string()));
-    }
-
-    let expected = format!("--label {column} needs true or false, or 1 or 0");
-    let numbers = RowResults::new(row).numbers(column).map_err(|_| row.error(expected.clone()))?;
-    let responses = conversations.failures.len();
-    match numbers.len() {
-        0 => return Err(row.error(format!("no value for --label: {}", row.missing(column).problem))),
-        count if count != responses => {
-            return Err(
-                row.error(format!("{expected} for each of {responses} responses, but its number of values is {count}"))
-            );
-        }
-        _ => {}
-    }
-
-    let label = |number: Option<f64>| match number {
-        Some(0.0) => Ok(false),
-        Some(1.0) => Ok(true),
-        Some(other) => Err(row.error(format!("{expected}, but has {other}"))),
-        None => Err(row.error(format!("{expected}, but lacks one"))),
-    };
-    numbers.into_iter().map(label).collect()
 }

@@ -49,7 +49,7 @@ pub use reader::{
     COLUMN_NAMES, ColumnNames, Columns, Comparison, Conversations, JsonRow, ModelNeeds, OPTIONAL_COLUMNS, OtherColumn,
     PAIR_ROLES, Placeholder, RUBRIC_FIELD, Record, RowReader, ScoredReading, StoredResult, TRAINING_COLUMNS,
     find_column, find_column_in_any_case, find_response, find_rubric, find_rubric_in, findable_columns, first_question,
-    format_fields, join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
+    format_fields, is_column_at, join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
     split_elements, split_rollout, standard_name,
 };
 pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};

@@ -153,6 +153,17 @@ fn episodes_are_refused_until_a_column_names_their_task() {
 }
 
 #[test]
+fn a_reward_that_reads_the_labels_is_refused() {
+    let work = Workdir::with_rows(grouped());
+    work.write("verified.toml", "[parts.quality]\nmodel = './model'\n[parts.verifier]\ncolumn = 'Correct'");
+    work.check(&format!("{EVAL} rows.jsonl --reward verified.toml --output out"), 2, "without [parts.verifier]");
+    assert!(!work.path("out").exists());
+
+    work.run("score --reward verified.toml --input rows.jsonl --with-input --output scored.jsonl");
+    work.check(&format!("{EVAL} --offline-scores scored.jsonl"), 2, "reads the label correct");
+}
+
+#[test]
 fn the_results_of_another_run_are_not_replaced() {
     let work = Workdir::with_rows(grouped());
     work.run(&format!("{EVAL} rows.jsonl --model model --output results"));

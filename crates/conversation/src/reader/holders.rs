@@ -17,6 +17,12 @@ pub fn find_column_in_any_case(row: &[u8], name: &str) -> Option<Value> {
     find_column(row, name).or_else(|| find_column(row, &spelling_of(row, name)?))
 }
 
+/// True if [`find_column_in_any_case`] looks for `name` at a path, such as `extra_info.correct`.
+pub fn is_column_at(path: &str, name: &str) -> bool {
+    let field = path.split_once('.').filter(|(holder, _)| RUBRIC_HOLDERS.contains(holder)).map(|(_, field)| field);
+    field.into_iter().chain([path]).any(|column| column.eq_ignore_ascii_case(name))
+}
+
 /// Returns the name under which [`find_column_in_any_case`] finds a column.
 pub fn spelling_of(row: &[u8], name: &str) -> Option<String> {
     let spellings = |object: &JsonRow<'_>| {

@@ -50,7 +50,9 @@ mod variables;
 pub use self::column::ColumnNames;
 pub use self::comparison::{Columns, Comparison};
 pub use self::conversations::Conversations;
-pub use self::holders::{find_column, find_column_in_any_case, findable_columns, replace_in_holder, spelling_of};
+pub use self::holders::{
+    find_column, find_column_in_any_case, findable_columns, is_column_at, replace_in_holder, spelling_of,
+};
 pub use self::names::{COLUMN_NAMES, OPTIONAL_COLUMNS, PAIR_ROLES, RUBRIC_FIELD, TRAINING_COLUMNS, standard_name};
 pub use self::placeholders::{Placeholder, format_fields, placeholders};
 pub use self::question::first_question;

@@ -95,14 +95,12 @@ pub(crate) async fn score_files(
 #[cfg(feature = "research")]
 pub(crate) async fn score_with_input(
     plan: ConnectionPlan,
-    input: Vec<PathBuf>,
-    columns: Vec<(String, String)>,
-    rubric: crate::args::RubricArgs,
+    input: JobInput,
     scores: &Path,
+    check: impl FnOnce(&Client) -> Result<()>,
 ) -> Result<String> {
     let outputs = JobOutputs { scores, stats: None, with_input: true, manifest: ManifestUse::KeepFinished };
-    let input = JobInput::open(input)?.with_columns(columns).with_rubric(rubric);
-    let (_, model) = FileJob::open(plan, input, outputs)?.run().await?;
+    let (_, model) = FileJob::open(plan, input, outputs)?.run_checked(check).await?;
     Ok(model)
 }
 
@@ -145,11 +143,17 @@ impl FileJob {
 
     /// Scores the rows that an interrupted run has not. Returns the stats of all rows, and the name of the model.
     pub(super) async fn run(self) -> Result<(ScoreStats, String)> {
+        self.run_checked(|_| Ok(())).await
+    }
+
+    /// Does the same, unless `check` refuses the connected model.
+    async fn run_checked(self, check: impl FnOnce(&Client) -> Result<()>) -> Result<(ScoreStats, String)> {
         let Self { plan, mut files } = self;
         let ConnectionPlan { created: load_start, max_length, .. } = plan;
         let check_columns = plan.check_columns.clone();
         let accepts_mixed_versions = plan.accepts_mixed_versions();
         let (client, mut connection) = plan.connect().await?;
+        check(&client)?;
         let model = client.model().clone();
 
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };

@@ -22,7 +22,7 @@ use crate::args::RubricArgs;
 use crate::sources;
 
 /// An input whose files have been found and checked.
-pub(super) struct JobInput {
+pub(crate) struct JobInput {
     /// The name of the whole input in errors.
     pub(super) name: PathBuf,
     /// Pairs of a default name and the column that is read in its place.
@@ -70,7 +70,7 @@ impl JobInput {
     }
 
     /// Checks that all files can be read. A single one may also be a named pipe.
-    pub(super) fn open(files: Vec<PathBuf>) -> Result<Self> {
+    pub(crate) fn open(files: Vec<PathBuf>) -> Result<Self> {
         let mut metadata = Vec::new();
         for path in &files {
             let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
@@ -100,11 +100,11 @@ impl JobInput {
         Self { name: name.to_owned(), ..self }
     }
 
-    pub(super) fn with_columns(self, columns: Vec<(String, String)>) -> Self {
+    pub(crate) fn with_columns(self, columns: Vec<(String, String)>) -> Self {
         Self { columns, ..self }
     }
 
-    pub(super) fn with_rubric(self, rubric: RubricArgs) -> Self {
+    pub(crate) fn with_rubric(self, rubric: RubricArgs) -> Self {
         Self { rubric, ..self }
     }
 

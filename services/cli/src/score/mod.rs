@@ -36,7 +36,7 @@ pub(crate) use self::file_job::{score_files, score_with_input};
 #[cfg(feature = "research")]
 pub(crate) use self::hints::ExplainedError;
 pub(crate) use self::hints::{explain_client_error, explain_job_error};
-use self::input::JobInput;
+pub(crate) use self::input::JobInput;
 #[cfg(feature = "research")]
 pub(crate) use self::progress::Progress;
 pub(crate) use self::progress::show_loading;

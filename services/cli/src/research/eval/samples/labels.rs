@@ -1,8 +1,10 @@
 //! The column that says which responses are right.
 
 use anyhow::{Result, bail, ensure};
+use conversation::is_column_at;
 use job::RowResults;
 use records::{BadRow, Row};
+use reward::{ResolvedPart, RewardIdentity};
 
 const ACCEPTED: &str = "true and false, 1 and 0, or 1 and -1";
 
@@ -56,4 +58,17 @@ impl<'a> LabelColumn<'a> {
         }
         Ok(labels)
     }
+}
+
+/// Refuses a reward with a part that reads the labels.
+pub(super) fn check_unread(reward: Option<&RewardIdentity>, label: &str) -> Result<()> {
+    for ResolvedPart { part, .. } in reward.map(RewardIdentity::parts).unwrap_or_default() {
+        ensure!(
+            !part.source.column().is_some_and(|column| is_column_at(label, column)),
+            "the reward's part {0} reads the label {label}, so any model would seem right: to evaluate the model's part \
+             alone, copy the reward file without [parts.{0}], and serve that copy or pass it as --reward",
+            part.name
+        );
+    }
+    Ok(())
 }

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
+use client::Client;
 use evaluate::{BestOfN, Grid, SAMPLES, SamplesReport};
 use job::FinishedFile;
 use records::BadRows;
@@ -20,7 +21,7 @@ use super::output::{EVALUATION_FILE, create_folder, markdown};
 use super::results::SCORES_FILE;
 use super::{print_grids, warn_of_rows};
 use crate::research::{check_inputs_outside, exit_code, write_json, write_text};
-use crate::score::{self, ConnectionPlan};
+use crate::score::{self, ConnectionPlan, JobInput};
 use crate::{screen, sources};
 
 /// The rows with their scores, in the output folder.
@@ -90,7 +91,9 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     let model = score::block_on(async {
         let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?.with_generation(args.generation)?;
         let plan = plan.for_evaluation().with_long_conversations();
-        score::score_with_input(plan, files, args.sample_columns(), args.rubric.clone(), &scored).await
+        let input = JobInput::open(files)?.with_columns(args.sample_columns()).with_rubric(args.rubric.clone());
+        let check = |client: &Client| labels::check_unread(client.reward_identity().as_ref(), args.label()?);
+        score::score_with_input(plan, input, &scored, check).await
     })?;
     Evaluation::of_scores(&args.generation.report_name(model), scored, args)
 }
@@ -167,6 +170,7 @@ impl Evaluation {
 
     fn of_scores(model: &str, path: PathBuf, args: &Eval) -> Result<Self> {
         let file = FinishedFile::open(path);
+        labels::check_unread(file.manifest.as_ref().and_then(|it| it.header.reward.as_ref()), args.label()?)?;
         let Questions { list, are_relative, bad_rows } = Questions::read(&file, args)?;
         warn_of_rows(&bad_rows, "could not be used");
 

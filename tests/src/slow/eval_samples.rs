@@ -164,6 +164,19 @@ fn a_reward_that_reads_the_labels_is_refused() {
 }
 
 #[test]
+fn every_report_names_the_rows_that_are_left_out() {
+    let mut rows = grouped();
+    rows[2]["correct"] = Value::Null;
+    let work = Workdir::with_rows(rows);
+    work.check(&format!("{EVAL} rows.jsonl --model model --output out"), 1, "1 rows could not be used");
+    work.check("eval --compare out --output both", 1, "1 rows are left out");
+
+    for report in ["out/table.md", "out/report.html", "both/comparison.md", "both/comparison.html"] {
+        assert!(fs::read_to_string(work.path(report)).unwrap().contains(".jsonl:3: no value for --label"), "{report}");
+    }
+}
+
+#[test]
 fn the_results_of_another_run_are_not_replaced() {
     let work = Workdir::with_rows(grouped());
     work.run(&format!("{EVAL} rows.jsonl --model model --output results"));

@@ -26,6 +26,9 @@ pub(super) const EVALUATION_FILE: &str = "evaluation.json";
 /// Maximum number of wrong comparisons in a report, and of right ones.
 const MAX_EXAMPLES: usize = 200;
 
+/// Maximum number of rows with problems in a report. evaluation.json lists more.
+const MAX_LISTED_ROWS: usize = 20;
+
 /// The results of a benchmark. As JSON, they are evaluation.json.
 #[derive(Serialize)]
 pub(super) struct Evaluation<'a> {
@@ -94,7 +97,10 @@ impl Evaluation<'_> {
             return Ok(());
         }
         write_text(&folder.join("results.json"), &to_python_json(&self.official_results())?)?;
-        write_text(&folder.join("table.md"), &markdown(&self.grids()))?;
+        let rows = self.unscored.first().iter().chain(self.bad_rows.first()).map(ToString::to_string);
+        let problems = problems_grid(self.model, self.unscored.count() + self.bad_rows.count(), rows);
+        write_text(&folder.join("table.md"), &markdown(&[self.grids(), Vec::from_iter(problems.clone())].concat()))?;
+        let listed = problems.into_iter().flat_map(|grid| grid.rows).flatten().map(|row| ("Left out or suspect", row));
 
         let report = EvaluationReport {
             model: self.model,
@@ -102,7 +108,7 @@ impl Evaluation<'_> {
             table: self.table,
             scored: self.scored,
             examples: &data.map(|data| self.examples(data)).unwrap_or_default(),
-            facts: &self.facts(),
+            facts: &[self.facts(), listed.collect()].concat(),
             training: None,
             has_logits: self.criteria.is_empty() && !self.header.is_some_and(Header::is_judge),
         };
@@ -243,6 +249,14 @@ impl Evaluation<'_> {
         facts.extend(self.judge_facts());
         facts
     }
+}
+
+/// Lists rows with their problems, for a report; None if there are none. `first` has the first of `count` rows.
+pub(super) fn problems_grid(model: &str, count: u64, first: impl IntoIterator<Item = String>) -> Option<Grid> {
+    let rows = Vec::from_iter(first.into_iter().take(MAX_LISTED_ROWS).map(|problem| vec![problem]));
+    let title = format!("{model}: {count} rows are left out or suspect");
+    let header = if count > rows.len() as u64 { format!("The first {}", rows.len()) } else { "Row".to_owned() };
+    (count > 0).then(|| Grid { title, header: vec![header], names: 1, rows })
 }
 
 /// Describes the handling of the BOS token, which the header stores as an identifier.

@@ -12,12 +12,11 @@ use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use evaluate::{BestOfN, Grid, SAMPLES, SamplesReport};
 use job::FinishedFile;
-use records::BadRows;
 use serde::{Deserialize, Serialize};
 
 use self::rows::Questions;
 use super::args::Eval;
-use super::output::{EVALUATION_FILE, create_folder, markdown};
+use super::output::{EVALUATION_FILE, create_folder, markdown, problems_grid};
 use super::results::SCORES_FILE;
 use super::{print_grids, warn_of_rows};
 use crate::research::{check_inputs_outside, exit_code, write_json, write_text};
@@ -34,9 +33,16 @@ struct Evaluation {
     #[serde(flatten)]
     results: BestOfN,
     reward_digest: Option<String>,
-    /// Rows that could not be used.
-    #[serde(rename = "bad", skip_deserializing)]
-    bad_rows: BadRows,
+    #[serde(rename = "bad", default)]
+    left_out: LeftOutRows,
+}
+
+/// The rows that could not be used.
+#[derive(Default, Serialize, Deserialize)]
+struct LeftOutRows {
+    count: u64,
+    /// The problems of the first ones.
+    first: Vec<String>,
 }
 
 /// Returns true if a folder has the results of this benchmark.
@@ -57,6 +63,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let results = std::slice::from_ref(&evaluation.results);
     let grids = [evaluation.results.grid()];
     if let Some(folder) = &args.output {
+        let grids = Vec::from_iter(grids.iter().cloned().chain(evaluation.problems()));
         let facts = Vec::from_iter(evaluation.reward_digest.iter().map(|it| ("Digest of the reward", it.clone())));
         write_report(folder, ["table.md", "report.html"], &SamplesReport { results, grids: &grids, facts: &facts })?;
         write_json(&folder.join(EVALUATION_FILE), &evaluation)?;
@@ -107,7 +114,8 @@ fn compare(args: &Eval) -> Result<ExitCode> {
         }
     }
 
-    let failures = evaluations.iter().map(|evaluation| evaluation.bad_rows.count()).sum();
+    let failures = evaluations.iter().map(|evaluation| evaluation.left_out.count).sum();
+    let problems = Vec::from_iter(evaluations.iter().filter_map(Evaluation::problems));
     let mut results = Vec::from_iter(evaluations.into_iter().map(|evaluation| evaluation.results));
     results.sort_by(|a, b| b.accuracy().total_cmp(&a.accuracy()));
     let mut grids = Vec::from_iter(results.iter().map(BestOfN::grid));
@@ -126,6 +134,7 @@ fn compare(args: &Eval) -> Result<ExitCode> {
         }
         grids.push(evaluate::differences(&best.model, &differences));
     }
+    grids.extend(problems);
 
     if let Some(folder) = &args.output {
         let report = SamplesReport { results: &results, grids: &grids, facts: &[] };
@@ -178,11 +187,18 @@ impl Evaluation {
             benchmark: SAMPLES.to_owned(),
             results: BestOfN::new(model, &list, are_relative),
             reward_digest: file.reward_digest().map(str::to_owned),
-            bad_rows,
+            left_out: LeftOutRows {
+                count: bad_rows.count(),
+                first: bad_rows.first().iter().map(ToString::to_string).collect(),
+            },
         })
     }
 
+    fn problems(&self) -> Option<Grid> {
+        problems_grid(&self.results.model, self.left_out.count, self.left_out.first.iter().cloned())
+    }
+
     fn failures(&self) -> u64 {
-        self.bad_rows.count() + self.results.unscored as u64
+        self.left_out.count + self.results.unscored as u64
     }
 }

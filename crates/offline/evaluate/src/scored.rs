@@ -76,6 +76,13 @@ impl ScoredComparison {
         Self { scores, chosen: self.chosen, ..Self::default() }.margin()
     }
 
+    /// Returns the same comparison for a model that has no scores for it, and so gets it wrong.
+    #[must_use]
+    pub fn failed(&self) -> Self {
+        let scores = (0..self.scores.len()).map(|index| if index < self.chosen { 0.0 } else { 1.0 }).collect();
+        Self { scores, ..self.clone() }
+    }
+
     /// Returns true if the best right response beats all wrong ones.
     pub(crate) fn is_right(&self) -> bool {
         self.margin() > 0.0 || self.wins_ties && self.margin() == 0.0

@@ -19,6 +19,8 @@ pub struct Standing {
     pub values: Vec<(String, f64)>,
     /// The way in which its rows differ from the benchmark's, if they do.
     pub other_rows: Option<String>,
+    /// True if its values cover all rows. Those that it lacks then count as wrong.
+    pub is_complete: bool,
 }
 
 /// The field for [`Standing::other_rows`] in a file of results.
@@ -36,7 +38,15 @@ impl Standing {
     pub fn new(model: &str, table: &Table) -> Self {
         let values = table.headlines().map(|line| (line.name.clone(), line.values[0])).collect();
         let other_rows = table.other_rows.clone();
-        Self { model: model.to_owned(), kind: CLASSIFIER.to_owned(), reward_digest: None, values, other_rows }
+        let is_complete = other_rows.is_none();
+        Self {
+            model: model.to_owned(),
+            kind: CLASSIFIER.to_owned(),
+            reward_digest: None,
+            values,
+            other_rows,
+            is_complete,
+        }
     }
 
     /// Reads published results: an object with a `model` and the accuracies of subsets, as the official tools write it,
@@ -67,12 +77,14 @@ impl Standing {
 
         let parts = parts.iter().map(|(name, value, _)| ((*name).to_owned(), *value));
         let values = std::iter::once((score.to_owned(), value)).chain(parts).collect();
+        let other_rows: Option<String> = row.get(OTHER_ROWS)?;
         Ok(Self {
             model: row.require("model")?,
             kind: row.get("model_type")?.unwrap_or_default(),
             reward_digest: None,
             values,
-            other_rows: row.get(OTHER_ROWS)?,
+            is_complete: other_rows.is_none(),
+            other_rows,
         })
     }
 
@@ -101,10 +113,11 @@ pub(crate) fn columns(standings: &[Standing]) -> Vec<&str> {
 /// Returns the models with their ranks: by score, the best first, and equal ones by the sum of their values. Beside
 /// results on the benchmark's rows, those on other rows come last and have no rank.
 pub(crate) fn ranked(standings: &[Standing]) -> Vec<(String, &Standing)> {
-    let is_complete = |standing: &Standing| standing.other_rows.is_none();
+    let is_complete = |standing: &Standing| standing.is_complete;
     let score = |standing: &Standing| standing.values.first().map_or(0.0, |(_, score)| *score);
     let total = |standing: &Standing| standing.values.iter().map(|(_, value)| value).sum::<f64>();
     let mut ranked: Vec<_> = standings.iter().collect();
+    ranked.sort_by_key(|standing| standing.other_rows.is_some());
     ranked.sort_by(|a, b| score(b).total_cmp(&score(a)).then(total(b).total_cmp(&total(a))));
     ranked.sort_by_key(|standing| !is_complete(standing));
 

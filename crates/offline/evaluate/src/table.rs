@@ -38,6 +38,16 @@ impl Table {
         }
     }
 
+    /// Marks the results if they lack some of the `rows` comparisons that their data has.
+    #[must_use]
+    pub fn of_rows(mut self, rows: usize) -> Self {
+        let scored = self.lines.first().map_or(0, |line| line.rows);
+        if scored < rows {
+            self.other_rows.get_or_insert_with(|| format!("{scored} of {rows} rows"));
+        }
+        self
+    }
+
     /// Returns the lines that are usually quoted: the score and its sections, or its subsets if there are no sections.
     pub fn headlines(&self) -> impl Iterator<Item = &TableLine> {
         let has_sections = self.lines.iter().any(|line| line.kind == Kind::Section);
@@ -49,7 +59,7 @@ impl Table {
     }
 
     /// Returns the name of a model or a line, with a mark if the score is not that of the benchmark.
-    pub(crate) fn marked_name(&self, name: &str) -> String {
+    pub fn marked_name(&self, name: &str) -> String {
         marked_name(name, self.other_rows.as_deref())
     }
 

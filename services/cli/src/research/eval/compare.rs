@@ -1,14 +1,23 @@
 //! `assay eval --compare`: compares models by their own scores and by published results.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use evaluate::{Benchmark, Board, Standing, Table};
+use evaluate::{Benchmark, Board, ScoredComparison, Standing, Table};
 
 use super::args::Eval;
 use super::results::{Results, standing};
 use super::{output, print_grids, warn_of_rows};
 use crate::research::exit_code;
+
+/// The results of a file on the rows of a comparison.
+struct Entry {
+    /// The model's name, with a mark if it lacks rows.
+    name: String,
+    scored: Vec<ScoredComparison>,
+    standing: Standing,
+}
 
 /// Runs the command with `--compare`.
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
@@ -19,8 +28,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     check_comparable(benchmark, &files)?;
 
     let ranking = rank_by_score(benchmark, &files);
-    let mut standings: Vec<_> =
-        ranking.iter().map(|(file, table)| standing(&file.model_name, file.header.as_ref(), table)).collect();
+    let mut standings = Vec::from_iter(ranking.iter().map(|entry| entry.standing.clone()));
     for row in files.iter().flat_map(|file| &file.published) {
         standings.push(Standing::published(benchmark, row)?);
     }
@@ -28,16 +36,16 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
 
     let mut differences = Vec::new();
     let mut against_best = None;
-    if let [(best, _), others @ ..] = ranking.as_slice()
+    if let [best, others @ ..] = ranking.as_slice()
         && !others.is_empty()
     {
-        for (other, _) in others {
+        for other in others {
             let difference = evaluate::compare(benchmark, &best.scored, &other.scored);
-            ensure!(difference.rows > 0, "{} and {} have no row in common", best.model_name, other.model_name);
-            differences.push((other.model_name.as_str(), difference));
+            ensure!(difference.rows > 0, "{} and {} have no row in common", best.name, other.name);
+            differences.push((other.name.as_str(), difference));
         }
-        grids.push(evaluate::differences(&best.model_name, &differences));
-        against_best = Some((best.model_name.as_str(), differences.as_slice()));
+        grids.push(evaluate::differences(&best.name, &differences));
+        against_best = Some((best.name.as_str(), differences.as_slice()));
     }
 
     if let Some(folder) = &args.output {
@@ -47,11 +55,34 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     Ok(exit_code(files.iter().map(|file| file.bad_rows.count()).sum()))
 }
 
-/// Returns the files that have individual scores, with their tables, best first.
-fn rank_by_score<'a>(benchmark: &Benchmark, files: &'a [Results]) -> Vec<(&'a Results, Table)> {
-    let with_scores = files.iter().filter(|file| !file.scored.is_empty());
-    let mut ranking: Vec<_> = with_scores.map(|file| (file, Table::new(benchmark, &file.scored))).collect();
-    ranking.sort_by(|(_, a), (_, b)| b.score().total_cmp(&a.score()));
+/// Returns the files that have individual scores, best first.
+fn rank_by_score(benchmark: &Benchmark, files: &[Results]) -> Vec<Entry> {
+    // other tools number their rows by position, so only our own files tell which rows they lack
+    let own_rows = files.iter().filter(|file| file.header.is_some()).flat_map(|file| &file.scored);
+    let all_rows = BTreeMap::from_iter(own_rows.map(|row| (row.number, row)));
+    let rows = files.iter().map(Results::comparisons).fold(all_rows.len(), usize::max);
+
+    let mut ranking = Vec::new();
+    for file in files.iter().filter(|file| !file.scored.is_empty()) {
+        let mut scored = file.scored.clone();
+        if file.header.is_some() {
+            let is_missing =
+                |row: &&&ScoredComparison| file.scored.binary_search_by_key(&row.number, |it| it.number).is_err();
+            scored.extend(all_rows.values().filter(is_missing).map(|row| row.failed()));
+        }
+
+        let mut own_table = Table::new(benchmark, &file.scored).of_rows(rows);
+        if let (Some(mark), failed @ 1..) = (&mut own_table.other_rows, scored.len() - file.scored.len()) {
+            *mark = format!("{mark}, {failed} counted as wrong");
+        }
+        let standing = standing(&file.model_name, file.header.as_ref(), &Table::new(benchmark, &scored).of_rows(rows));
+        let name = own_table.marked_name(&file.model_name);
+        ranking.push(Entry { name, scored, standing: Standing { other_rows: own_table.other_rows, ..standing } });
+    }
+
+    let score = |entry: &Entry| entry.standing.values.first().map_or(0.0, |(_, score)| *score);
+    ranking.sort_by_key(|entry| entry.standing.other_rows.is_some());
+    ranking.sort_by(|a, b| b.standing.is_complete.cmp(&a.standing.is_complete).then(score(b).total_cmp(&score(a))));
     ranking
 }
 

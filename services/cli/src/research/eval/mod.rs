@@ -71,7 +71,7 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
         model: &scores.header.model,
         header: Some(&scores.header),
         benchmark: data.benchmark,
-        table: &Table::new(data.benchmark, &scores.scored),
+        table: &Table::new(data.benchmark, &scores.scored).of_rows(survey.comparisons as usize),
         scored: &scores.scored,
         left_out: survey.left_out,
         bad_rows: &survey.bad_rows,
@@ -96,7 +96,7 @@ fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
         model: &results.model_name,
         header: results.header.as_ref(),
         benchmark,
-        table: &Table::new(benchmark, &results.scored),
+        table: &Table::new(benchmark, &results.scored).of_rows(results.comparisons()),
         scored: &results.scored,
         left_out: 0,
         bad_rows: &results.bad_rows,
@@ -120,7 +120,9 @@ fn report(evaluation: &Evaluation, folder: Option<&Path>, data: Option<&Benchmar
     }
     print_grids(&evaluation.grids())?;
 
-    if let Some(rows) = &evaluation.table.other_rows {
+    if let Some(rows) = &evaluation.table.other_rows
+        && evaluation.benchmark.name != "pairs"
+    {
         let title = evaluation.benchmark.title;
         tracing::warn!("the score has other rows ({rows}), so it is not comparable with published results of {title}");
     }

@@ -27,6 +27,9 @@ pub(super) struct Header {
     /// The columns of the prompt and both responses, then any others as `NAME=COLUMN`. Older releases do not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) columns: Option<Vec<String>>,
+    /// Number of comparisons in the data, if that was recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) comparisons: Option<usize>,
     /// Name of the model.
     pub(super) model: String,
     /// Digest of the judge; empty for a reward model.
@@ -147,6 +150,11 @@ impl Results {
     /// Returns the benchmark that the file names, if it does.
     pub(super) fn benchmark(&self) -> Option<&'static Benchmark> {
         evaluate::find_benchmark(&self.header.as_ref()?.benchmark)
+    }
+
+    /// Returns the number of comparisons in its data, as far as it is known.
+    pub(super) fn comparisons(&self) -> usize {
+        self.header.as_ref().and_then(|header| header.comparisons).unwrap_or(self.scored.len())
     }
 
     /// Refuses scores of another benchmark.

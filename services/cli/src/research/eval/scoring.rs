@@ -69,6 +69,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         benchmark: data.benchmark.name.to_owned(),
         data: data_files,
         columns: data.selected_columns(),
+        comparisons: Some(survey.comparisons as usize),
         model: args.generation.report_name(hub_name.unwrap_or_else(|| model.name.clone())),
         judge: model.judge.clone(),
         rubric: args.rubric.json(),

@@ -85,6 +85,7 @@ impl OpenedStore {
         if let Some(stored) = &mut self.stored_header {
             may_ignore_rubrics = header.reads_row_rubrics && !stored.reads_row_rubrics;
             stored.reads_row_rubrics = header.reads_row_rubrics;
+            stored.comparisons = header.comparisons;
             header.readers.clone_from(&stored.readers);
 
             // the releases that have recorded no reward did not normalize

@@ -19,6 +19,7 @@ fn header(fingerprint: &str) -> Header {
         benchmark: "pairs".to_owned(),
         data: vec![input_file("rows.jsonl", "ab")],
         columns: None,
+        comparisons: None,
         model: "m".to_owned(),
         judge: String::new(),
         fingerprint: fingerprint.to_owned(),

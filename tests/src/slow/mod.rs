@@ -4,6 +4,7 @@
 mod amx;
 mod curate;
 mod eval;
+mod eval_own_pairs;
 mod eval_samples;
 mod exports;
 mod fit;

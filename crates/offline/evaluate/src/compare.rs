@@ -17,9 +17,9 @@ pub struct Difference {
     pub score: Gap,
     /// The difference of their length-controlled scores, if lengths are known.
     pub length_controlled: Option<Gap>,
-    /// The number of comparisons in which the first model does better.
+    /// The number of prompts on which the first model does better.
     pub better: usize,
-    /// The number of comparisons in which the second model does better.
+    /// The number of prompts on which the second model does better.
     pub worse: usize,
     /// The p-value of McNemar's exact test: the probability that equal models differ at least as much as `better` and
     /// `worse`.
@@ -52,10 +52,7 @@ pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[Scor
     let first_strata = Strata::new(benchmark, pairs.iter().map(|(row, _)| *row));
     let second_strata = Strata::new(benchmark, pairs.iter().map(|(_, second_row)| *second_row));
 
-    let orderings: Vec<_> =
-        first_strata.units().zip(second_strata.units()).map(|(first, second)| first.total_cmp(&second)).collect();
-    let better = orderings.iter().filter(|order| order.is_gt()).count();
-    let worse = orderings.iter().filter(|order| order.is_lt()).count();
+    let [better, worse] = first_strata.lead_over(&second_strata).signs();
 
     Difference {
         rows: pairs.len(),
@@ -91,7 +88,8 @@ impl Gap {
     fn between(first: &Strata, second: &Strata) -> Self {
         let score = |strata: &Strata| strata.values()[0][0];
         let value = score(first) - score(second);
-        Self { value, interval: paired_interval(value, first.mean_square_difference(second), first.samples()[0]) }
+        let leads = first.lead_over(second);
+        Self { value, interval: paired_interval(value, leads.mean_square(), leads.samples()) }
     }
 }
 

@@ -24,11 +24,3 @@ pub(crate) fn paired_interval(mean: f64, mean_square: f64, samples: f64) -> [f64
 
     [center - half_width, center + half_width].map(|bound| bound.clamp(-1.0, 1.0))
 }
-
-/// Returns the number of samples of equal weight that are as precise as a weighted mean (Kish). Each part has a number
-/// of samples and a weight.
-pub(crate) fn effective_samples(parts: &[(&f64, f64)]) -> f64 {
-    let total_weight: f64 = parts.iter().map(|(_, weight)| weight).sum();
-    let variance: f64 = parts.iter().map(|(samples, weight)| weight * weight / *samples).sum();
-    if variance > 0.0 { total_weight * total_weight / variance } else { 0.0 }
-}

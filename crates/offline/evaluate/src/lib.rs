@@ -26,6 +26,7 @@
 //! | `process` | ProcessBench, whose rows are no comparisons: the first wrong step of a solution |
 //! | `best_of_n` | labelled samples, whose rows are no comparisons either: the accuracy of the best of k |
 //! | `strata` | a benchmark's score from its subsets |
+//! | `prompts` | the prompt as the unit of intervals and tests |
 //! | `interval` | confidence intervals of scores and of their differences |
 //! | `table`, `line` | the results, with confidence intervals |
 //! | `orders` | the results of a judge that sees each pair in both orders |
@@ -46,6 +47,7 @@ mod line;
 mod orders;
 mod page;
 mod process;
+mod prompts;
 mod reader;
 mod score_files;
 mod scored;

@@ -56,6 +56,7 @@ fn own_format(row: &Row) -> Result<ScoredComparison, BadRow> {
         number: row.get("number")?.unwrap_or_default(),
         id: row.get("id")?.unwrap_or_default(),
         subset: row.get("subset")?.unwrap_or_default(),
+        prompt_of: row.get("prompt_of")?,
         wins_ties: row.get("wins_ties")?.unwrap_or_default(),
         chosen: row.get("chosen")?.unwrap_or(1),
         scores,

@@ -12,6 +12,9 @@ pub struct ScoredComparison {
     pub id: Value,
     /// The subset of the benchmark.
     pub subset: String,
+    /// The number of the first comparison with the same prompt, if several have it. They are not independent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prompt_of: Option<u64>,
     /// True if the right response wins when both have the same score.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub wins_ties: bool,

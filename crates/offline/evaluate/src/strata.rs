@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::benchmarks::Mean;
-use crate::interval::{effective_samples, wilson_interval};
+use crate::interval::wilson_interval;
+use crate::prompts::{Prompt, PromptSums};
 use crate::{Benchmark, Kind, ScoredComparison, TableLine};
 
 /// The values of all lines of a table, by column.
@@ -22,8 +23,10 @@ struct Stratum {
     name: String,
     rows: usize,
     ties: usize,
-    /// Number of independent units: rows, or prompts with several rows.
+    /// Number of units: rows, or prompts whose rows are judged together.
     units: usize,
+    /// For each unit, the number of the first row with its prompt, if other units have that prompt too.
+    shared_prompts: Vec<Option<u64>>,
     /// The values of all units, one part after another. NaN is left out of a mean.
     parts: Vec<Vec<f64>>,
     /// The weights of the parts' means for each column. Without weights, the means are the columns.
@@ -158,22 +161,31 @@ impl Strata {
     }
 
     /// Returns the effective number of independent samples of each line.
-    pub(crate) fn samples(&self) -> Vec<f64> {
-        self.for_all_lines(self.subsets.iter().map(|subset| subset.units as f64).collect(), effective_samples)
+    fn samples(&self) -> Vec<f64> {
+        self.by_prompt(self.units()).iter().map(PromptSums::samples).collect()
+    }
+
+    /// Returns the lead of each prompt over other strata of the same rows, weighted as the score is.
+    pub(crate) fn lead_over(&self, other: &Self) -> PromptSums {
+        let leads = self.units().zip(other.units()).map(|(first, second)| first - second);
+        self.by_prompt(leads).swap_remove(0)
     }
 
     /// Returns the value of each unit in the first column.
-    pub(crate) fn units(&self) -> impl Iterator<Item = f64> {
+    fn units(&self) -> impl Iterator<Item = f64> {
         self.subsets.iter().flat_map(Stratum::unit_values)
     }
 
-    /// Returns the mean square of the differences from other strata of the same rows, weighted as the score is.
-    pub(crate) fn mean_square_difference(&self, other: &Self) -> f64 {
-        let subsets = self.subsets.iter().zip(&other.subsets).map(|(first, second)| {
-            let differences = first.unit_values().zip(second.unit_values()).map(|(first, second)| first - second);
-            vec![differences.map(|difference| difference * difference).sum::<f64>() / first.units.max(1) as f64]
+    /// Sums a value of each unit by prompt, for all lines.
+    fn by_prompt(&self, values: impl Iterator<Item = f64>) -> Vec<PromptSums> {
+        let mut values = values.enumerate();
+        let subsets = self.subsets.iter().map(|subset| {
+            let units = subset.shared_prompts.iter().zip(values.by_ref());
+            PromptSums::new(
+                units.map(|(shared, (unit, value))| (shared.map_or(Prompt::Own(unit), Prompt::Shared), value)),
+            )
         });
-        self.for_all_lines(subsets.collect(), |parts| mean(1, parts))[0][0]
+        self.for_all_lines(subsets.collect(), PromptSums::combine)
     }
 
     /// Computes a quantity for all lines from that of the subsets. `combine` gets the parts of a line with their weights.
@@ -243,7 +255,8 @@ impl Stratum {
         let values =
             |part: usize| units.iter().map(|unit| unit.get(part).copied().flatten().unwrap_or(f64::NAN)).collect();
         let parts = (0..units.first().map_or(0, Vec::len)).map(values).collect();
-        Self { name: name.to_owned(), rows: rows.len(), ties, units: units.len(), parts, weights }
+        let shared_prompts = (0..units.len()).map(|unit| rows.get(unit)?.prompt_of).collect();
+        Self { name: name.to_owned(), rows: rows.len(), ties, units: units.len(), shared_prompts, parts, weights }
     }
 
     /// Returns the value of each unit in the first column.

@@ -42,3 +42,35 @@ fn models_are_compared_on_rows_that_both_scored() {
     let [low, high] = same.score.interval;
     assert!((high - 0.009_178).abs() < 1e-6 && (low + high).abs() < 1e-12, "{low} {high}");
 }
+
+/// Each prompt has four right and four wrong responses, and a reward that misreads the prompt errs on many pairs.
+#[test]
+fn equal_rewards_rarely_differ_significantly_on_pairs_that_share_prompts() {
+    const TRIALS: usize = 1000;
+    let benchmark = crate::find_benchmark("pairs").unwrap();
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut reward = || {
+        let mut pairs = Vec::new();
+        for prompt in 0..40 {
+            let lead = random.f64() - 0.3;
+            let [right, wrong] = [lead, 0.0].map(|mean| [(); 4].map(|()| mean + random.f64()));
+            for pair in 0..16 {
+                pairs.push(ScoredComparison {
+                    number: 16 * prompt + pair as u64,
+                    // a prompt may appear in several subsets
+                    subset: (pair % 2).to_string(),
+                    prompt_of: Some(16 * prompt),
+                    chosen: 1,
+                    scores: vec![right[pair / 4], wrong[pair % 4]],
+                    ..ScoredComparison::default()
+                });
+            }
+        }
+        pairs
+    };
+
+    let trials = Vec::from_iter((0..TRIALS).map(|_| compare(benchmark, &reward(), &reward())));
+    let significant = trials.iter().filter(|trial| trial.p < 0.05).count();
+    let excluding_zero = trials.iter().filter(|trial| trial.score.interval[0] * trial.score.interval[1] > 0.0).count();
+    assert!((10..=70).contains(&significant) && excluding_zero <= 70, "{significant} and {excluding_zero}");
+}

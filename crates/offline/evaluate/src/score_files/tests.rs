@@ -20,6 +20,7 @@ fn scores_round_trip_bit_for_bit() {
         number: 7,
         id,
         subset,
+        prompt_of: Some(2),
         wins_ties: true,
         chosen: 2,
         scores,

@@ -1,5 +1,6 @@
 //! The rows of a benchmark. They are read again for each use, because they may not fit into memory.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Result, bail, ensure};
@@ -35,6 +36,8 @@ pub(super) struct Survey {
     pub(super) groups: u64,
     /// Number of rows that the benchmark excludes.
     pub(super) left_out: u64,
+    /// For each of the user's pairs that shares its prompt, the number of the first one with that prompt.
+    pub(super) shared_prompts: BTreeMap<u64, u64>,
     /// Rows that cannot be used, and rows that are scored although they look wrong.
     pub(super) bad_rows: BadRows,
 }
@@ -108,10 +111,18 @@ impl BenchmarkData {
     pub(super) fn survey(&self) -> Survey {
         let mut survey = Survey::default();
         let mut items = self.items();
+        let mut first_by_prompt = BTreeMap::new();
 
         for item in items.by_ref() {
             match item {
-                Ok(ComparisonItem { place, comparison, .. }) => {
+                Ok(ComparisonItem { number, place, comparison, .. }) => {
+                    // published benchmarks keep their authors' units
+                    if self.benchmark.name == "pairs" && !comparison.prompt.is_empty() {
+                        let first = *first_by_prompt.entry(comparison.prompt_hash()).or_insert(number);
+                        if first != number {
+                            survey.shared_prompts.extend([(first, first), (number, first)]);
+                        }
+                    }
                     survey.comparisons += 1;
                     survey.groups += u64::from(comparison.responses.len() > 2);
                     if let Some(doubt) = comparison.defect() {

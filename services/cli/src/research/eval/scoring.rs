@@ -85,7 +85,8 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         reads_row_rubrics: !model.judge.is_empty() && with_rubrics.peek().is_some(),
         messages: client.reward_options().messages.stored(),
     };
-    let store = store.begin(header, with_rubrics.map(|item| item.number))?;
+    let mut store = store.begin(header, with_rubrics.map(|item| item.number))?;
+    store.set_shared_prompts(survey.shared_prompts.clone())?;
 
     let stored_numbers: BTreeSet<u64> = store.scored.keys().copied().collect();
     // the survey has reported the unreadable rows

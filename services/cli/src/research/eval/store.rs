@@ -37,6 +37,7 @@ pub(super) struct ComparisonStore {
     pub(super) header: Header,
     /// The readers that the header must name before another score is added.
     next_readers: Readers,
+    shared_prompts: BTreeMap<u64, u64>,
     /// Scores by the number of their comparison.
     pub(super) scored: BTreeMap<u64, ScoredComparison>,
 }
@@ -118,7 +119,13 @@ impl OpenedStore {
         }
 
         let next_readers = header.readers.clone();
-        let mut store = ComparisonStore { file: self.file, header, next_readers, scored: self.scored };
+        let mut store = ComparisonStore {
+            file: self.file,
+            header,
+            next_readers,
+            shared_prompts: BTreeMap::new(),
+            scored: self.scored,
+        };
         store.expect_readers(&own_readers);
         if may_ignore_rubrics {
             store.remove_outdated(with_rubrics)?;
@@ -160,6 +167,17 @@ impl ComparisonStore {
         job::warn_of_mixed_readers(&self.next_readers);
     }
 
+    /// Records which comparisons share a prompt, also for existing scores that lack this.
+    pub(super) fn set_shared_prompts(&mut self, shared_prompts: BTreeMap<u64, u64>) -> job::Result<()> {
+        self.shared_prompts = shared_prompts;
+        let mut has_changed = false;
+        for comparison in self.scored.values_mut() {
+            let prompt_of = self.shared_prompts.get(&comparison.number).copied();
+            has_changed |= std::mem::replace(&mut comparison.prompt_of, prompt_of) != prompt_of;
+        }
+        if has_changed { self.rewrite() } else { Ok(()) }
+    }
+
     /// Removes the scores of these comparisons, and writes the file again with the header of this run.
     fn remove_outdated(&mut self, numbers: impl IntoIterator<Item = u64>) -> Result<()> {
         let removed = numbers.into_iter().filter_map(|number| self.scored.remove(&number)).count();
@@ -184,7 +202,7 @@ impl ComparisonStore {
     }
 
     /// Stores the scores of a comparison. The first one sets the fingerprint that all others must have.
-    pub(super) fn add(&mut self, comparison: ScoredComparison, fingerprint: &str) -> job::Result<()> {
+    pub(super) fn add(&mut self, mut comparison: ScoredComparison, fingerprint: &str) -> job::Result<()> {
         if self.header.readers.merge(&self.next_readers) {
             self.rewrite()?;
         }
@@ -197,6 +215,7 @@ impl ComparisonStore {
             return Err(job::Error::MixedFingerprints { new: fingerprint.to_owned(), stored });
         }
 
+        comparison.prompt_of = self.shared_prompts.get(&comparison.number).copied();
         write_line(self.file.as_mut(), &comparison)?;
         self.scored.insert(comparison.number, comparison);
         Ok(())

@@ -193,9 +193,17 @@ impl GatewayConnection {
         Ok(self.models_and_item_limit().await?.0)
     }
 
+    /// Returns a model as it would be after the promotion of a loaded generation.
+    pub(crate) async fn model_after_promotion(&self, model: &str, generation: u64) -> Result<v1::Model, Status> {
+        let request = v1::ListModelsRequest { generation, model: model.to_owned() };
+        let listed = self.short_request(self.reward_client().list_models(request)).await?.models;
+        let found = listed.into_iter().find(|listed| listed.name == model && listed.generation == generation);
+        found.ok_or_else(|| Status::unimplemented("it cannot describe a loaded generation: upgrade the gateway"))
+    }
+
     /// Returns the models that the gateway serves, and the size in bytes of the largest item that it accepts.
     pub(crate) async fn models_and_item_limit(&self) -> Result<(Vec<v1::Model>, usize), Status> {
-        let response = self.short_request(self.reward_client().list_models(v1::ListModelsRequest {})).await?;
+        let response = self.short_request(self.reward_client().list_models(v1::ListModelsRequest::default())).await?;
         let max_message_bytes = match usize::try_from(response.largest_message) {
             Ok(0) => DEFAULT_MAX_MESSAGE_BYTES,
             bytes => bytes.unwrap_or(usize::MAX),

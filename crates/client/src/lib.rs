@@ -38,7 +38,6 @@
 //! | `connector` | finds a gateway, and gives up after a time |
 //! | `probe` | asks gateways if they can score, and why calls wait |
 //! | `connection` | a connection: models, status, single requests |
-//! | `generation` | the identity of a generation that is loaded but not served |
 //! | `exchange` | items to a gateway and answers from it, without retries |
 //! | `answer` | types of items and results |
 
@@ -47,7 +46,6 @@ mod connection;
 mod connector;
 mod error;
 mod exchange;
-mod generation;
 mod probe;
 mod scores;
 mod window;
@@ -63,7 +61,6 @@ pub use self::connection::{Endpoint, Endpoints, GatewayConnection, RequestParams
 use self::connector::Connector;
 pub use self::error::{Error, field_problem, retry_after, status_text};
 pub use self::exchange::{Exchange, Reply};
-use self::generation::LoadedGeneration;
 pub use self::scores::Scores;
 
 /// Options for scoring.
@@ -175,9 +172,8 @@ impl Client {
         let connector::ConnectedGateway { connection, model, .. } = &mut self.gateway;
         let refused = |status| Error::Refused { endpoint: connection.name.clone(), status: Box::new(status) };
 
-        let generation =
-            LoadedGeneration::find(connection, self.connector.terms(), &model.name).await.map_err(refused)?;
-        *model = generation.describe(model).await.map_err(refused)?;
+        let generation = self.connector.terms().options.generation;
+        *model = connection.model_after_promotion(&model.name, generation).await.map_err(refused)?;
         Ok(())
     }
 

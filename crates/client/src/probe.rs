@@ -22,7 +22,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 impl GatewayProbe {
     /// Asks a gateway for its state.
     pub(crate) async fn of(gateway: &GatewayConnection, terms: &RequestParams) -> Self {
-        let request = terms.request(v1::ListModelsRequest {});
+        let request = terms.request(v1::ListModelsRequest::default());
         let Ok(Ok(response)) = timeout(PROBE_TIMEOUT, gateway.reward_client().list_models(request)).await else {
             return Self::unable("the gateway does not answer");
         };

@@ -525,6 +525,9 @@ impl Membership {
             serving.cost = announcement.cost;
         }
 
+        // among replicas of the served generation, those with the served numerics count
+        let loaded = standby.iter().chain(&ready).map(|it| (it.version.generation, Arc::clone(&it.fingerprints)));
+        serving.loaded = Arc::new(loaded.collect());
         Serving { version, ready: ready.len(), standby: standby.len(), ..serving }
     }
 

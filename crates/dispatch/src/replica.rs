@@ -250,6 +250,8 @@ pub struct Serving {
     pub fingerprints: Option<Arc<Fingerprints>>,
     /// For the fingerprint of each named adapter, the oldest loaded generation that has it.
     pub adapter_generations: Arc<BTreeMap<Arc<str>, u64>>,
+    /// The fingerprints of each generation that a replica accepts work for.
+    pub loaded: Arc<BTreeMap<u64, Arc<Fingerprints>>>,
     /// Number of tokens of the longest conversation that one of its replicas holds; None until one has reported it.
     pub max_tokens: Option<u64>,
     /// True if a step of one of its replicas may take longer than a default timeout.
@@ -428,6 +430,11 @@ impl Serving {
             None => return None,
         };
         Some(Version { generation: version.generation, fingerprint: Arc::clone(fingerprint) })
+    }
+
+    /// Returns the same for a loaded generation.
+    pub fn loaded_version_of(&self, generation: u64, adapter: &str) -> Option<Version> {
+        Some(Version { generation, fingerprint: Arc::clone(self.loaded.get(&generation)?.get(adapter)?) })
     }
 }
 

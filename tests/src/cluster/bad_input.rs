@@ -190,7 +190,7 @@ async fn bad_requests_and_bad_replicas_get_no_score_and_the_cluster_goes_on() {
     }
 
     cluster.assert_golden_score().await;
-    let models = client.list_models(wire::ListModelsRequest {}).await.unwrap().into_inner().models;
+    let models = client.list_models(wire::ListModelsRequest::default()).await.unwrap().into_inner().models;
     let ready: Vec<_> = models.iter().map(|model| (&*model.name, model.replicas_ready)).collect();
     assert_eq!(ready, [("good", 1), ("infinite", 1), ("norms", 0), ("rows", 0), ("text", 0)]);
 }

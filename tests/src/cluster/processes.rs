@@ -298,7 +298,7 @@ impl ProcessCluster {
 
     /// Returns the fingerprint that the first gateway serves.
     pub(crate) async fn fingerprint(&self) -> String {
-        let models = dial(self.endpoint(0)).await.unwrap().list_models(wire::ListModelsRequest {}).await;
+        let models = dial(self.endpoint(0)).await.unwrap().list_models(wire::ListModelsRequest::default()).await;
         models.unwrap().into_inner().models.remove(0).fingerprint
     }
 
@@ -358,7 +358,7 @@ async fn linked_replicas(endpoint: String) -> Option<u32> {
 
 /// Returns the number of replicas that a gateway can use; `None` if it does not respond.
 pub(crate) async fn ready_replicas(endpoint: String, key: Option<&str>) -> Option<u32> {
-    let mut request = tonic::Request::new(wire::ListModelsRequest {});
+    let mut request = tonic::Request::new(wire::ListModelsRequest::default());
     if let Some(key) = key {
         request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().ok()?);
     }

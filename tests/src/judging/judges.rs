@@ -173,7 +173,7 @@ fn mistakes_in_a_rubric_are_visible() {
 
 async fn score_over_grpc(up: &UpServer) -> (v1::Model, Vec<v1::Result>) {
     let mut client = RewardServiceClient::connect(format!("http://{}", up.endpoint)).await.unwrap();
-    let model = client.list_models(v1::ListModelsRequest {}).await.unwrap().into_inner().models.remove(0);
+    let model = client.list_models(v1::ListModelsRequest::default()).await.unwrap().into_inner().models.remove(0);
 
     let prompt = Some(v1::group::Prompt::Text(PROMPT.to_owned()));
     let group = v1::item::Input::Group(v1::Group { prompt, responses: RESPONSES.map(str::to_owned).into() });

@@ -331,7 +331,11 @@ fn question(question: Question) -> v1::Question {
 }
 
 /// Describes a reward as it is served now.
-pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
+pub(super) fn model(
+    reward: &NamedReward,
+    is_default: bool,
+    promoted: Option<(dispatch::Version, RewardIdentity)>,
+) -> v1::Model {
     let ModelListing {
         name,
         generation,
@@ -355,7 +359,10 @@ pub(super) fn model(reward: &NamedReward, is_default: bool) -> v1::Model {
     };
 
     let rules = &reward.fields.rules;
-    let identity = reward.identity();
+    let (generation, fingerprint, identity) = match promoted {
+        Some((version, identity)) => (version.generation, version.fingerprint.to_string(), Some(identity)),
+        None => (generation, fingerprint, reward.identity()),
+    };
     v1::Model {
         name,
         reward_digest: identity.iter().map(RewardIdentity::digest).collect(),

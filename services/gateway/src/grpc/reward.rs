@@ -55,8 +55,12 @@ impl RewardService for RewardHandler {
         &self,
         request: Request<v1::ListModelsRequest>,
     ) -> Result<Response<v1::ListModelsResponse>, Status> {
-        let models =
-            self.scoring.rewards.values().map(|model| convert::model(model, self.scoring.is_default(model))).collect();
+        let models = if request.get_ref().generation > 0 {
+            vec![self.model_after_promotion(&request)?]
+        } else {
+            let rewards = self.scoring.rewards.values();
+            rewards.map(|model| convert::model(model, self.scoring.is_default(model), None)).collect()
+        };
         let waits = self.scoring.waits_for(request.metadata().as_ref());
         CallCounter::new("ListModels").finish(tonic::Code::Ok);
         Ok(Response::new(v1::ListModelsResponse {
@@ -93,6 +97,27 @@ impl RewardHandler {
 
         let items = (0..).zip(tokenized).map(|(index, texts)| convert::tokenized_item(&item_path(index), texts));
         Ok(v1::TokenizeResponse { items: items.collect() })
+    }
+
+    fn model_after_promotion(&self, request: &Request<v1::ListModelsRequest>) -> Result<v1::Model, Problem> {
+        let v1::ListModelsRequest { generation, model } = request.get_ref().clone();
+        let options = v1::Options { model, generation, ..v1::Options::default() };
+        let options = convert::call_options(&self.scoring, Some(&options))?;
+        let reward = options.reward();
+        let weights = reward.main_backend().map_or(&reward.name, |backend| &backend.name);
+        if let Some(authenticated) = self.caller(request)?.key {
+            authenticated.key.check_manages(weights)?;
+        }
+
+        let Some((version, identity)) = reward.after_promotion(generation) else {
+            let message = format!(
+                "generation {generation} of {weights} is not loaded for {}: `assay models list` shows those that are",
+                reward.name
+            );
+            return Err(Problem::bad_request("generation", message));
+        };
+        let version = dispatch::Version { generation, ..version };
+        Ok(convert::model(reward, self.scoring.is_default(reward), Some((version, identity))))
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Problem> {

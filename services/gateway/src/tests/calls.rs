@@ -172,7 +172,8 @@ async fn tokenize_shows_what_the_model_would_read() {
 async fn models_are_listed_with_what_serves_them() {
     let options = crate::ServiceOptions { models: vec![model("n"), model("m")], ..options() };
     let (cluster, _fakes) = TestCluster::with(options, &["a", "b"]).await;
-    let models = cluster.client.clone().list_models(v1::ListModelsRequest {}).await.unwrap().into_inner().models;
+    let models =
+        cluster.client.clone().list_models(v1::ListModelsRequest::default()).await.unwrap().into_inner().models;
 
     let model = |name: &str, generation, fingerprint: &str, replicas_ready| v1::Model {
         judge: String::new(),

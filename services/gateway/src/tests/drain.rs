@@ -56,7 +56,7 @@ async fn a_drain_finishes_accepted_requests() {
     assert_eq!(code(answers.message().await).0, Code::Unavailable);
 
     timeout(SHUTDOWN_TIMEOUT, cluster.serving).await.unwrap().unwrap().unwrap();
-    assert!(cluster.client.clone().list_models(v1::ListModelsRequest {}).await.is_err());
+    assert!(cluster.client.clone().list_models(v1::ListModelsRequest::default()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -82,7 +82,7 @@ async fn new_calls_are_accepted_during_the_lame_duck_period() {
     sleep(Duration::from_millis(50)).await;
     assert!(cluster.score(vec![ids(&[1, 2])]).await.is_ok());
     assert_eq!(timeout(SHUTDOWN_TIMEOUT, cluster.serving).await.unwrap().unwrap().unwrap(), Ended::Finished);
-    assert!(cluster.client.clone().list_models(v1::ListModelsRequest {}).await.is_err());
+    assert!(cluster.client.clone().list_models(v1::ListModelsRequest::default()).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]

@@ -73,7 +73,7 @@ async fn gzip_gives_the_same_scores_within_the_limit_on_messages() {
     let answers = client.score_stream(stream::iter(items)).await.unwrap().into_inner();
     let scores: Vec<_> = answers.map(|answer| answer.unwrap().item.unwrap().results[0].score).collect().await;
     assert_eq!(scores, [expected; 300]);
-    client.list_models(v1::ListModelsRequest {}).await.unwrap();
+    client.list_models(v1::ListModelsRequest::default()).await.unwrap();
 
     let large = v1::ScoreRequest { items: vec![text(&"a".repeat(1 << 20))], options: None };
     let refused = client.score(large).await.unwrap_err();

@@ -104,7 +104,7 @@ async fn calls_need_a_key_that_allows_the_model() {
     let mut client = cluster.client.clone();
 
     assert_eq!(client.score(score_request("m")).await.unwrap_err().code(), Code::Unauthenticated);
-    assert_eq!(client.list_models(v1::ListModelsRequest {}).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(client.list_models(v1::ListModelsRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
 
     let none = tokio_stream::empty::<v1::ScoreStreamRequest>();
     assert_eq!(client.score_stream(none).await.unwrap_err().code(), Code::Unauthenticated);
@@ -253,7 +253,7 @@ async fn stream_items_wait_for_rate_limits_beyond_the_request_timeout() {
         assert_eq!(result.status(), v1::Status::Ok, "{}", result.error);
     }
 
-    let request = with_key(v1::ListModelsRequest {}, &keys[0]);
+    let request = with_key(v1::ListModelsRequest::default(), &keys[0]);
     let waits = cluster.client.clone().list_models(request).await.unwrap().into_inner().waits;
     assert_eq!((&*waits[0].tenant, waits[0].reason()), ("slow", v1::WaitReason::KeyRate));
 }

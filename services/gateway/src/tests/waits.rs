@@ -82,10 +82,10 @@ async fn only_its_own_tenant_is_told_of_a_full_queue() {
     }
     until_reasons(&cluster.observer, &[WaitReason::QueueFull]).await;
 
-    let own = cluster.client.clone().list_models(v1::ListModelsRequest {}).await.unwrap().into_inner();
+    let own = cluster.client.clone().list_models(v1::ListModelsRequest::default()).await.unwrap().into_inner();
     assert_eq!((&*own.waits[0].model, own.waits[0].reason()), ("m", WaitReason::QueueFull));
 
-    let mut request = tonic::Request::new(v1::ListModelsRequest {});
+    let mut request = tonic::Request::new(v1::ListModelsRequest::default());
     request.metadata_mut().insert(TENANT_KEY, "another".parse().unwrap());
     assert_eq!(cluster.client.clone().list_models(request).await.unwrap().into_inner().waits, []);
 }

@@ -112,7 +112,7 @@ async fn ready_models(up: &UpServer) -> Vec<v1::Model> {
     let mut client = RewardServiceClient::connect(up.url()).await.unwrap();
     let start = Instant::now();
     loop {
-        let models = client.list_models(v1::ListModelsRequest {}).await.unwrap().into_inner().models;
+        let models = client.list_models(v1::ListModelsRequest::default()).await.unwrap().into_inner().models;
         if models.iter().all(|model| model.replicas_ready > 0) {
             return models;
         }

@@ -21,6 +21,21 @@ impl NamedReward {
         self.models().iter().map(|model| model.served_version()).collect()
     }
 
+    /// Returns the version and the identity that it would have after the promotion of a loaded generation.
+    pub(crate) fn after_promotion(&self, generation: u64) -> Option<(Version, RewardIdentity)> {
+        let main = self.main_backend()?;
+        let mut weights = Vec::new();
+        for model in self.models() {
+            // a part on an engine has no generations
+            weights.push(if Arc::ptr_eq(main, &model.backend) {
+                model.backend.runner.serving().loaded_version_of(generation, &model.adapter)?
+            } else {
+                model.served_version()?
+            });
+        }
+        Some((self.version_with(&weights), self.identity_with(&weights)))
+    }
+
     /// Returns the version that its results have now.
     pub(in crate::scoring) fn served_version(&self) -> Option<Version> {
         Some(self.version_with(&self.served_weights()?))

@@ -145,6 +145,10 @@ impl Browser {
         // events have no id
         let mut messages = (&mut self.replies).split(0).map(|text| serde_json::from_slice(&text.unwrap()).unwrap());
         let mut reply = messages.find(|message: &Value| message["id"] == 1).expect("the browser has ended");
+        // a page that is still loading replaces the one that got the call
+        if reply["error"]["message"] == "Inspected target navigated or closed" {
+            return self.call(method, params);
+        }
         assert!(reply["error"].is_null(), "{method}: {reply}");
         reply["result"].take()
     }

@@ -29,7 +29,9 @@ impl OutputLock {
         if output.metadata().is_ok_and(|metadata| !metadata.is_file()) {
             return Ok(None);
         }
-        let target = output.canonicalize().unwrap_or_else(|_| output.to_owned());
+        // the target of a link may not exist yet
+        let target = output.canonicalize().or_else(|_| output.read_link().map(|link| output.with_file_name(link)));
+        let target = target.unwrap_or_else(|_| output.to_owned());
         let name = target.file_name().unwrap_or_default().display();
         Self::new(target.with_file_name(format!(".{name}.lock")), output)
     }
@@ -46,9 +48,9 @@ impl OutputLock {
     /// A place without locks is no reason to refuse a run. If the output cannot be written either, the run says so.
     fn new(path: PathBuf, output: &Path) -> Result<Option<Self>> {
         for _ in 0..MAX_ATTEMPTS {
-            let Ok(file) = File::options().write(true).create(true).truncate(false).open(&path) else {
-                return Ok(None);
-            };
+            let created = File::options().write(true).create(true).truncate(false).open(&path);
+            // the file of another user's run may only be readable
+            let Ok(file) = created.or_else(|_| File::open(&path)) else { return Ok(None) };
             if matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
                 break;
             }
@@ -77,14 +79,13 @@ mod tests {
     fn a_link_shares_the_lock_of_its_target_and_a_device_has_none() {
         let folder = tempfile::tempdir().unwrap();
         let [file, link] = ["out.jsonl", "link.jsonl"].map(|name| folder.path().join(name));
-        fs::write(&file, "").unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
 
         let first = OutputLock::file(&file).unwrap();
         assert!(matches!(OutputLock::file(&link), Err(Error::Locked(_))));
         drop(first);
         assert!(OutputLock::file(&link).unwrap().is_some());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
 
         assert!(OutputLock::file(Path::new("/dev/null")).unwrap().is_none());
     }

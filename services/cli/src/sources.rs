@@ -54,7 +54,11 @@ pub(crate) fn check_splits_in(base: &Path, name: &Path, stored_hashes: &dyn Fn()
         return Ok(());
     }
 
-    let patterns = Vec::from_iter(patterns.iter().map(|pattern| format!("'{}'", name.join(pattern).display())));
+    // a pattern would get past that check
+    check_not_versioned(&folder, &files)?;
+
+    let quote = |pattern: &String| format!("'{}'", name.join(pattern).display());
+    let patterns = Vec::from_iter(patterns.iter().map(|split| Vec::from_iter(split.iter().map(quote)).join(" ")));
     let problem = format!("{} has several splits", folder.display());
     let advice = format!("name one of them, as {}", patterns.join(" or "));
     ensure!(are_stored(&files, &stored_hashes()), "{problem}: {advice}");
@@ -147,8 +151,11 @@ fn check_not_versioned(folder: &Path, files: &[PathBuf]) -> Result<()> {
         let root = root.canonicalize().unwrap_or_default();
         let table = root.parent().filter(|_| root.ends_with("data")).unwrap_or(&root);
         let mut logs = table.join("metadata").read_dir().into_iter().flatten().flatten();
+        // as in `00001-5e1f.metadata.json` or `v1.metadata.json`
+        let is_log =
+            |name: &str| name.contains(".metadata.json") && name.trim_start_matches('v').starts_with(char::is_numeric);
         ensure!(
-            !logs.any(|log| log.file_name().to_string_lossy().contains(".metadata.json")),
+            !logs.any(|log| is_log(&log.file_name().to_string_lossy())),
             "{} is an Iceberg table, whose files also hold deleted rows: write its current rows as Parquet, as with \
              `table.scan().to_pandas().to_parquet('rows.parquet')` in PyIceberg",
             table.display()
@@ -217,7 +224,7 @@ mod tests {
         let find = |name: &str| find_on_disk(&table.path().join(name), Run::Part);
 
         write("data/day=1/00000.parquet");
-        write("metadata/notes.json");
+        write("metadata/notes.metadata.json");
         assert_eq!(find("data").unwrap().len(), 1);
 
         write("metadata/00001-5e1f.metadata.json");

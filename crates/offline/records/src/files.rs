@@ -58,6 +58,13 @@ pub fn files(path: &Path) -> Result<Vec<PathBuf>, Error> {
     }
 }
 
+/// Returns the files of all formats in a folder and in its subfolders, except `.json` files, which are often reports.
+pub(crate) fn all_data_files(folder: &Path) -> Vec<PathBuf> {
+    let folder = Pattern::escape(folder.display().to_string().trim_end_matches('/'));
+    let found = ["*", "*/*"].into_iter().flat_map(|pattern| matching_files(&format!("{folder}/{pattern}"))).flatten();
+    found.filter(|file| is_data(file) && file.extension().is_some_and(|extension| extension != "json")).collect()
+}
+
 /// Returns the error for a folder without files of rows.
 fn no_rows_error(folder: &Path, name: &str) -> Error {
     let convert = |set: &str| {

@@ -2,44 +2,71 @@
 //!
 //! Other names than those of splits say nothing: `1.jsonl` and `2.jsonl` are usually parts of the same rows.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use crate::files::SetPart;
+use crate::files::{SetPart, all_data_files};
 
 /// The names that make a file or a folder a split.
 const SPLIT_NAMES: [&str; 4] = ["train", "test", "validation", "dev"];
-/// The words that the package `datasets` takes for splits, anywhere in a name (`SPLIT_KEYWORDS` in data_files.py).
-const SPLIT_WORDS: [&str; 10] =
-    ["train", "training", "validation", "valid", "dev", "val", "test", "testing", "eval", "evaluation"];
+/// The words that the package `datasets` takes for splits, anywhere in a name (`SPLIT_KEYWORDS` in data_files.py),
+/// and those for held-out rows.
+const SPLIT_WORDS: [&str; 13] = [
+    "train", "training", "validation", "valid", "dev", "val", "test", "testing", "eval", "evaluation", "held",
+    "heldout", "holdout",
+];
 
-/// Returns a pattern for each split among the files of a folder, relative to that folder.
-pub fn split_patterns(folder: &Path, files: &[PathBuf]) -> Vec<String> {
+/// Returns the patterns of each split in a folder, relative to that folder. `files` are those that are read.
+///
+/// Files of other formats and in subfolders count too. Without them, `test.parquet` would be read in place of
+/// `train.jsonl`.
+pub fn split_patterns(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
+    let read = BTreeSet::from_iter(files);
+    let others = Vec::from_iter(all_data_files(folder).into_iter().filter(|other| !read.contains(other)));
+    let all = patterns_of(folder, &[files, &others].concat());
+    // a folder may keep old splits beside the file that is read
+    if all == patterns_of(folder, &others) { Vec::new() } else { all }
+}
+
+fn patterns_of(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
     let depth = path_names(folder).len();
     let paths = Vec::from_iter(files.iter().map(|file| path_names(file).into_iter().skip(depth).collect::<Vec<_>>()));
     // `unit_test.jsonl` beside `dev_tools.jsonl` is an ordinary folder
     let has_train = paths.iter().flatten().flat_map(|name| split_words(name)).any(is_train);
 
-    let mut patterns = BTreeMap::<String, Vec<String>>::new();
+    let mut splits = BTreeMap::<String, BTreeMap<_, Vec<&str>>>::new();
     for names in &paths {
         let [folders @ .., name] = &names[..] else { continue };
         let Some((_, extension)) = name.rsplit_once('.') else { continue };
-        let by_words = || find_by_words(names).filter(|_| has_train).map(|split| (split, (*name).to_owned()));
+        let by_words =
+            || find_by_words(names).filter(|_| has_train).map(|split| (split, loose_pattern(name, extension)));
         let Some((split, name_pattern)) = find_by_name(folders, name, extension).or_else(by_words) else { continue };
 
-        // a split may be spread over files, or over folders such as one for each language
-        let own = Vec::from_iter(folders.iter().map(|folder| (*folder).to_owned()).chain([name_pattern]));
-        let shared = patterns.entry(split).or_insert_with(|| own.clone());
-        for (index, (shared, own)) in shared.iter_mut().zip(&own).enumerate() {
+        // a split may be spread over folders, such as one for each language
+        let named_folders = folders.iter().map(|folder| split_words(folder).next().map(|_| *folder));
+        let form = (name_pattern, Vec::from_iter(named_folders));
+        let shared = splits.entry(split).or_default().entry(form).or_insert_with(|| folders.to_vec());
+        for (shared, own) in shared.iter_mut().zip(folders) {
             if shared != own {
-                let word = split_words(own).find(|word| shared.contains(word));
-                let start = word.map_or_else(|| "*".to_owned(), |word| format!("*{word}*"));
-                *shared = if index < folders.len() { start } else { format!("{start}.{extension}") };
+                *shared = "*";
             }
         }
     }
 
-    patterns.values().map(|names| names.join("/")).collect()
+    let pattern =
+        |((name, _), folders): (&(String, _), &Vec<&str>)| [&folders[..], &[name.as_str()]].concat().join("/");
+    splits.values().map(|forms| forms.iter().map(pattern).collect()).collect()
+}
+
+/// Returns a pattern for the files that differ from this one only in a number, or for all if its folder names the split.
+fn loose_pattern(name: &str, extension: &str) -> String {
+    if split_words(name).next().is_none() {
+        return format!("*.{extension}");
+    }
+    match name[..name.len() - extension.len() - 1].trim_end_matches(|letter: char| letter.is_ascii_digit()) {
+        stem if stem.len() + extension.len() + 1 < name.len() => format!("{stem}*[0-9].{extension}"),
+        _ => name.to_owned(),
+    }
 }
 
 /// Returns the split of a file whose name or folder is that of a split, and a pattern for that split's files.
@@ -85,7 +112,7 @@ mod tests {
 
     fn patterns(files: &str) -> String {
         let files = Vec::from_iter(files.split(' ').map(|file| Path::new("eval/data").join(file)));
-        split_patterns(Path::new("eval/data"), &files).join(" ")
+        Vec::from_iter(patterns_of(Path::new("eval/data"), &files).iter().map(|split| split.join("+"))).join(" ")
     }
 
     #[test]
@@ -94,12 +121,30 @@ mod tests {
             ("train.jsonl val.jsonl", "train.*jsonl val.jsonl"),
             ("hh.train.jsonl hh.test.jsonl", "hh.test.jsonl hh.train.jsonl"),
             ("Training.csv testing.csv", "testing.csv Training.csv"),
-            ("train-0.jsonl train-1.jsonl eval0.jsonl", "eval0.jsonl *train*.jsonl"),
+            ("train-0.jsonl train-1.jsonl eval0.jsonl", "eval*[0-9].jsonl train-*[0-9].jsonl"),
             ("eval_train.jsonl eval_test.jsonl", "eval_test.jsonl eval_train.jsonl"),
-            ("split=train/a.csv split=val/a.csv", "split=train/*.csv split=val/a.csv"),
-            ("train.json/a.json train.json/b.json test.json/a.json", "test.json/a.json train.json/*.json"),
+            ("split=train/a.csv split=val/a.csv", "split=train/*.csv split=val/*.csv"),
+            ("train.csv training_x.csv held_out.csv", "held_out.csv train.*csv+training_x.csv"),
+            ("train.json/a.json train.json/b.json test.json/a.json", "test.json/*.json train.json/*.json"),
         ] {
             assert_eq!(patterns(files), expected);
+        }
+    }
+
+    #[test]
+    fn a_split_of_another_format_or_depth_counts_if_a_split_is_read() {
+        for (names, splits) in [
+            (["train.jsonl", "test.parquet", "notes.txt"], 2),
+            (["train/a.jsonl", "val.jsonl", "notes.txt"], 2),
+            (["train.jsonl", "test.parquet/a.parquet", "train.csv"], 2),
+            (["pairs.jsonl", "old/train.jsonl", "old/test.jsonl"], 0),
+        ] {
+            let folder = tempfile::tempdir().unwrap();
+            for file in names.map(|name| folder.path().join(name)) {
+                std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+                std::fs::write(file, "").unwrap();
+            }
+            assert_eq!(split_patterns(folder.path(), &crate::files(folder.path()).unwrap()).len(), splits, "{names:?}");
         }
     }
 

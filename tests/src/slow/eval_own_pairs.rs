@@ -52,7 +52,7 @@ fn a_run_that_lacks_rows_is_marked_and_gets_them_wrong() {
     assert!(printed.contains("2 other (16 of 32 rows, 16 counted as wrong) Seq. Classifier 50.0"), "{printed}");
     // two prompts are no evidence
     assert!(
-        printed.contains("other (16 of 32 rows, 16 counted as wrong) 32 +50.0") && printed.ends_with("2 0 0.5000"),
+        printed.contains("other (16 of 32 rows, 16 counted as wrong) 32 +50.0") && printed.ends_with("16 0 0.5000"),
         "{printed}"
     );
 }
@@ -61,6 +61,7 @@ fn a_run_that_lacks_rows_is_marked_and_gets_them_wrong() {
 fn scores_without_their_prompts_get_them_when_the_command_is_repeated() {
     let work = pairs();
     let printed = work.run("eval pairs rows.jsonl --model model --output out");
+    assert!(printed.contains("The intervals count 4 prompts"), "{printed}");
     let stored = fs::read_to_string(work.path("out/scores.jsonl")).unwrap();
     let prompts = Vec::from_iter(work.rows("out/scores.jsonl").iter().skip(1).map(|row| row["prompt_of"].clone()));
     assert_eq!(prompts, Vec::from_iter((0..32).map(|n| Value::from(1 + n / 8 * 8))));

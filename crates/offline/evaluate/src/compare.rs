@@ -17,12 +17,12 @@ pub struct Difference {
     pub score: Gap,
     /// The difference of their length-controlled scores, if lengths are known.
     pub length_controlled: Option<Gap>,
-    /// The number of prompts on which the first model does better.
+    /// The number of comparisons in which the first model does better.
     pub better: usize,
-    /// The number of prompts on which the second model does better.
+    /// The number of comparisons in which the second model does better.
     pub worse: usize,
     /// The p-value of McNemar's exact test: the probability that equal models differ at least as much as `better` and
-    /// `worse`.
+    /// `worse`. Comparisons with one prompt win or lose together.
     pub p: f64,
 }
 
@@ -52,7 +52,12 @@ pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[Scor
     let first_strata = Strata::new(benchmark, pairs.iter().map(|(row, _)| *row));
     let second_strata = Strata::new(benchmark, pairs.iter().map(|(_, second_row)| *second_row));
 
-    let [better, worse] = first_strata.lead_over(&second_strata).signs();
+    let orderings: Vec<_> =
+        first_strata.units().zip(second_strata.units()).map(|(first, second)| first.total_cmp(&second)).collect();
+    let better = orderings.iter().filter(|order| order.is_gt()).count();
+    let worse = orderings.iter().filter(|order| order.is_lt()).count();
+    let leads = first_strata.lead_over(&second_strata);
+    let [heads, tails] = if leads.has_shared() { leads.as_tosses() } else { [better, worse] };
 
     Difference {
         rows: pairs.len(),
@@ -62,7 +67,7 @@ pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[Scor
             .map(|(first_strata, second_strata)| Gap::between(&first_strata, &second_strata)),
         better,
         worse,
-        p: sign_test(better, worse),
+        p: sign_test(heads, tails),
     }
 }
 

@@ -57,14 +57,23 @@ impl PromptSums {
         if squares > 0.0 { self.weight().powi(2) / squares } else { 0.0 }
     }
 
-    /// Returns the weighted mean square of the prompts' means.
-    pub(crate) fn mean_square(&self) -> f64 {
-        let squares: f64 = self.0.values().map(|term| term.sum * term.sum / term.weight).sum();
-        squares / self.weight().max(f64::MIN_POSITIVE)
+    /// Returns true if some rows share a prompt.
+    pub(crate) fn has_shared(&self) -> bool {
+        matches!(self.0.first_key_value(), Some((Prompt::Shared(_), _)))
     }
 
-    /// Returns the numbers of prompts with a positive and with a negative mean.
-    pub(crate) fn signs(&self) -> [usize; 2] {
-        [1.0, -1.0].map(|sign| self.0.values().filter(|term| sign * term.sum > 0.0).count())
+    /// Returns the mean square of the prompts' means. Shared prompts count as they do in the variance of the mean.
+    pub(crate) fn mean_square(&self) -> f64 {
+        let weight = |term: &Term| if self.has_shared() { term.weight.powi(2) } else { term.weight };
+        let squares: f64 = self.0.values().map(|term| weight(term) * (term.sum / term.weight).powi(2)).sum();
+        squares / self.0.values().map(weight).sum::<f64>().max(f64::MIN_POSITIVE)
+    }
+
+    /// Returns the numbers of heads and tails of a coin whose lead is as many standard deviations as that of the sums.
+    /// If all sums that are not 0 have one size, these are the numbers of positive and of negative ones.
+    pub(crate) fn as_tosses(&self) -> [usize; 2] {
+        let sums = || self.0.values().map(|term| term.sum);
+        let toss = sums().map(|sum| sum * sum).sum::<f64>() / sums().map(f64::abs).sum::<f64>();
+        [1.0, -1.0].map(|sign| (sums().map(|sum| (sign * sum).max(0.0)).sum::<f64>() / toss).round() as usize)
     }
 }

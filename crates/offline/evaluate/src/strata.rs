@@ -172,7 +172,7 @@ impl Strata {
     }
 
     /// Returns the value of each unit in the first column.
-    fn units(&self) -> impl Iterator<Item = f64> {
+    pub(crate) fn units(&self) -> impl Iterator<Item = f64> {
         self.subsets.iter().flat_map(Stratum::unit_values)
     }
 

@@ -37,7 +37,8 @@ fn models_are_compared_on_rows_that_both_scored() {
     assert!(difference.p < 1e-9);
 
     let same = compare(benchmark, &good, &good);
-    assert_eq!((same.score.value, same.length_controlled, same.p), (0.0, Some(same.score), 1.0));
+    assert_eq!((same.score.value, same.p), (0.0, 1.0));
+    assert!((same.length_controlled.unwrap().interval[1] - same.score.interval[1]).abs() < 1e-12);
     // other rows might tell the models apart: 1.96 * sqrt(2) / 302
     let [low, high] = same.score.interval;
     assert!((high - 0.009_178).abs() < 1e-6 && (low + high).abs() < 1e-12, "{low} {high}");
@@ -73,4 +74,24 @@ fn equal_rewards_rarely_differ_significantly_on_pairs_that_share_prompts() {
     let significant = trials.iter().filter(|trial| trial.p < 0.05).count();
     let excluding_zero = trials.iter().filter(|trial| trial.score.interval[0] * trial.score.interval[1] > 0.0).count();
     assert!((10..=70).contains(&significant) && excluding_zero <= 70, "{significant} and {excluding_zero}");
+}
+
+#[test]
+fn p_and_the_interval_agree_if_prompts_have_unequal_numbers_of_pairs() {
+    let benchmark = find_benchmark("pairs").unwrap();
+    let with_prompts = |mut rows: Vec<ScoredComparison>, shared: usize, pairs: u64| {
+        rows.iter_mut().zip(0..).take(shared).for_each(|(row, index)| row.prompt_of = Some(index / pairs));
+        rows
+    };
+
+    // one common prompt among many others
+    let [good, bad] = [0, 1].map(|wrong| with_prompts(scored((0..345).map(|row| row % 5 > wrong)), 45, 45));
+    let Difference { score, p, .. } = compare(benchmark, &good, &bad);
+    assert!(score.interval[0] > 0.05 && p < 0.01, "{score:?} {p}");
+
+    // five prompts with ten pairs each go to the first model, and twenty single ones to the second
+    let [first, second] =
+        [true, false].map(|is_first| with_prompts(scored((0..70).map(|row| (row < 50) == is_first)), 50, 10));
+    let Difference { score, p, .. } = compare(benchmark, &first, &second);
+    assert!(score.value > 0.4 && score.interval[0] < 0.0 && p > 0.05, "{score:?} {p}");
 }

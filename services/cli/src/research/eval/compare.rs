@@ -59,6 +59,7 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
 fn rank_by_score(benchmark: &Benchmark, files: &[Results]) -> Vec<Entry> {
     // other tools number their rows by position, so only our own files tell which rows they lack
     let own_rows = files.iter().filter(|file| file.header.is_some()).flat_map(|file| &file.scored);
+    let prompts = BTreeMap::from_iter(own_rows.clone().filter_map(|row| Some((row.number, row.prompt_of?))));
     let all_rows = BTreeMap::from_iter(own_rows.map(|row| (row.number, row)));
     let rows = files.iter().map(Results::comparisons).fold(all_rows.len(), usize::max);
 
@@ -69,6 +70,10 @@ fn rank_by_score(benchmark: &Benchmark, files: &[Results]) -> Vec<Entry> {
             let is_missing =
                 |row: &&&ScoredComparison| file.scored.binary_search_by_key(&row.number, |it| it.number).is_err();
             scored.extend(all_rows.values().filter(is_missing).map(|row| row.failed()));
+            // only some of the files may have recorded their prompts
+            for row in &mut scored {
+                row.prompt_of = prompts.get(&row.number).copied();
+            }
         }
 
         let mut own_table = Table::new(benchmark, &file.scored).of_rows(rows);

@@ -1,6 +1,6 @@
 //! The output files of an evaluation: those of the benchmark's own tools, and reports for people.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
@@ -125,6 +125,10 @@ impl Evaluation<'_> {
     /// Returns the tables for people.
     pub(super) fn grids(&self) -> Vec<Grid> {
         let mut grids = vec![leaderboard(&[standing(self.model, self.header, self.table)]), details(self.table)];
+        let prompts = BTreeSet::from_iter(self.scored.iter().map(|row| row.prompt_of.unwrap_or(row.number))).len();
+        if self.scored.iter().any(|row| row.prompt_of.is_some()) {
+            grids[1].title = format!("The intervals count {prompts} prompts, because some rows share one.");
+        }
         if !self.criteria.is_empty() {
             grids.push(criteria_grid(&self.criteria));
         }

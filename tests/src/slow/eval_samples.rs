@@ -169,10 +169,13 @@ fn every_report_names_the_rows_that_are_left_out() {
     rows[2]["correct"] = Value::Null;
     let work = Workdir::with_rows(rows);
     work.check(&format!("{EVAL} rows.jsonl --model model --output out"), 1, "1 rows could not be used");
-    work.check("eval --compare out --output both", 1, "1 rows are left out");
+    work.check("eval --compare out --output both", 0, "1 rows are left out");
 
     for report in ["out/table.md", "out/report.html", "both/comparison.md", "both/comparison.html"] {
-        assert!(fs::read_to_string(work.path(report)).unwrap().contains(".jsonl:3: no value for --label"), "{report}");
+        assert!(
+            fs::read_to_string(work.path(report)).unwrap().contains("rows.jsonl:3: no value for --label"),
+            "{report}"
+        );
     }
 }
 

@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use evaluate::{BestOfN, Grid, SAMPLES, SamplesReport};
 use job::FinishedFile;
+use records::BadRows;
 use serde::{Deserialize, Serialize};
 
 use self::rows::Questions;
@@ -77,7 +78,7 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     ensure!(!args.scoring.remote.mixed_versions, "--mixed-versions: scores of two versions cannot be compared");
     sources::check_splits(&args.files, &Vec::new)?;
     let files = sources::files(&args.files, &args.scoring.hub.options())?;
-    rows::check_rows(&files, args)?;
+    let bad_input = rows::check_rows(&files, args)?;
 
     let temporary;
     let folder = if let Some(folder) = &args.output {
@@ -102,7 +103,7 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
         let check = |client: &Client| labels::check_unread(client.reward_identity().as_ref(), args.label()?);
         score::score_with_input(plan, input, &scored, check).await
     })?;
-    Evaluation::of_scores(&args.generation.report_name(model), scored, args)
+    Evaluation::of_scores(&args.generation.report_name(model), scored, bad_input, args)
 }
 
 fn compare(args: &Eval) -> Result<ExitCode> {
@@ -114,7 +115,9 @@ fn compare(args: &Eval) -> Result<ExitCode> {
         }
     }
 
-    let failures = evaluations.iter().map(|evaluation| evaluation.left_out.count).sum();
+    // the run that has made a folder has failed already
+    let of_files = evaluations.iter().zip(&args.compare).filter(|(_, path)| !path.is_dir());
+    let failures = of_files.map(|(evaluation, _)| evaluation.left_out.count).sum();
     let problems = Vec::from_iter(evaluations.iter().filter_map(Evaluation::problems));
     let mut results = Vec::from_iter(evaluations.into_iter().map(|evaluation| evaluation.results));
     results.sort_by(|a, b| b.accuracy().total_cmp(&a.accuracy()));
@@ -168,7 +171,12 @@ impl Evaluation {
         if path.is_dir() {
             return Self::of_folder(path);
         }
-        Self::of_scores(&path.file_stem().unwrap_or_default().to_string_lossy(), path.to_owned(), args)
+        Self::of_scores(
+            &path.file_stem().unwrap_or_default().to_string_lossy(),
+            path.to_owned(),
+            BadRows::default(),
+            args,
+        )
     }
 
     fn of_folder(folder: &Path) -> Result<Self> {
@@ -177,10 +185,12 @@ impl Evaluation {
             .map_err(|_| anyhow::anyhow!("{} is no --output of `assay eval samples`", folder.display()))
     }
 
-    fn of_scores(model: &str, path: PathBuf, args: &Eval) -> Result<Self> {
+    /// `bad_input` has the problems that were found before the scoring, with their places in the user's files.
+    fn of_scores(model: &str, path: PathBuf, bad_input: BadRows, args: &Eval) -> Result<Self> {
         let file = FinishedFile::open(path);
         labels::check_unread(file.manifest.as_ref().and_then(|it| it.header.reward.as_ref()), args.label()?)?;
         let Questions { list, are_relative, bad_rows } = Questions::read(&file, args)?;
+        let bad_rows = if bad_input.count() == bad_rows.count() { bad_input } else { bad_rows };
         warn_of_rows(&bad_rows, "could not be used");
 
         Ok(Self {

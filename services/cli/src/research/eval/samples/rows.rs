@@ -55,8 +55,9 @@ impl Questions {
     }
 }
 
-/// Refuses files whose labels or groups would give no result or a wrong one, before a model scores them.
-pub(super) fn check_rows(files: &[PathBuf], args: &Eval) -> Result<()> {
+/// Refuses files whose labels or groups would give no result or a wrong one, before a model scores them. Returns the
+/// rows that cannot be used.
+pub(super) fn check_rows(files: &[PathBuf], args: &Eval) -> Result<BadRows> {
     for column in [args.label()?].into_iter().chain(args.group_by.as_deref()) {
         // the results repeat the id of their row
         let is_replaced = job::is_reserved_name(column) && column != "id";
@@ -69,7 +70,7 @@ pub(super) fn check_rows(files: &[PathBuf], args: &Eval) -> Result<()> {
     for row in Rows::chain_files(files.iter().map(|file| Rows::open_with_names(file, &names))) {
         reader.add(row.parse())?;
     }
-    reader.finish().map(drop)
+    Ok(reader.finish()?.bad_rows)
 }
 
 impl<'a> QuestionReader<'a> {
@@ -159,16 +160,20 @@ impl<'a> QuestionReader<'a> {
         let Questions { list, bad_rows, .. } = &self.questions;
         ensure!(!list.is_empty(), "no row has labelled samples{}", first_problem(bad_rows));
 
+        let left_out = match bad_rows.count() {
+            0 => String::new(),
+            count => format!("; {count} rows are left out{}", first_problem(bad_rows)),
+        };
         let singles = list.iter().filter(|question| question.samples.len() == 1).count();
         ensure!(
             singles < list.len(),
             "no prompt has several responses, so there is nothing to pick from: give each row a list in responses, \
-             repeat its prompt in several rows, or name the column of its task with --group-by"
+             repeat its prompt in several rows, or name the column of its task with --group-by{left_out}"
         );
         ensure!(
             self.group_by.is_some() || 2 * singles <= list.len(),
             "{singles} of {} questions have one sample: if the rows of a task differ before their last response, as \
-             episodes do, name the task's column with --group-by, and otherwise pass --group-by prompt",
+             episodes do, name the task's column with --group-by, and otherwise pass --group-by prompt{left_out}",
             list.len()
         );
         Ok(self.questions)

@@ -32,7 +32,7 @@ def test_random_values():
     drawn, refused = random.Random(13), 0
     settings = [row for row in TABLE if not row[0].keys() & {"image.tag"}]
     for _ in range(DRAWN):
-        values = LEAST
+        values = merged(LEAST, nested({"gateway.allowOpen": True}))
         for row in drawn.sample(settings, drawn.randint(2, 12)):
             values = merged(values, nested(row[0]))
         version = drawn.choice(VERSIONS)

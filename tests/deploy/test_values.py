@@ -120,7 +120,7 @@ TABLE = [
     ({"gateway.startupSeconds": 50}, "gateway: startupProbe failureThreshold", 10),
     ({"gateway.preStopSeconds": 9}, "gateway: lifecycle preStop sleep seconds", 9),
     ({"gateway.terminationGracePeriodSeconds": 77}, "gateway.pod: terminationGracePeriodSeconds", 77),
-    ({"gateway.service.type": "LoadBalancer"}, "Service assay-gateway: spec type", "LoadBalancer"),
+    ({"gateway.service.type": "LoadBalancer", "gateway.allowOpen": True}, "Service assay-gateway: spec type", "LoadBalancer"),
     ({"gateway.service.annotations": {"a": "b"}}, "Service assay-gateway: metadata annotations a", "b"),
     ({"gateway.autoscaling.maxReplicas": 9}, "HorizontalPodAutoscaler assay-gateway: spec maxReplicas", 9),
     ({"gateway.autoscaling.maxReplicas": 9, "gateway.autoscaling.cpu": 55},
@@ -232,7 +232,7 @@ REFUSED = [
 
 @pytest.mark.parametrize("values, path, expected", TABLE, ids=[f"{index}-{row[1]}" for index, row in enumerate(TABLE)])
 def test_each_value_reaches_the_rendered_objects(values, path, expected):
-    found = look_up(render(merged(LEAST, nested(values))), path)
+    found = look_up(render(merged(LEAST, nested({"gateway.allowOpen": True, **values}))), path)
     is_in = isinstance(found, (list, str)) and type(found) is not type(expected) or isinstance(found, str)
     assert expected in found if is_in else found == expected, found
 
@@ -258,6 +258,31 @@ def test_values_that_need_a_missing_feature_gate_are_refused(values, first, gate
     render(with_gate, "--kube-version", "1.31.0")
     with pytest.raises(Refused, match="this is v1.30.0"):
         render(with_gate, "--kube-version", "1.30.0")
+
+
+@pytest.mark.parametrize("published", [
+    {"gateway.service.type": "LoadBalancer"},
+    {"gateway.service.type": "NodePort"},
+    {"gateway.ingress.host": "h.lab"},
+    {"gateway.httpRoute.parentRefs": PARENT},
+    {"gateway.grpcRoute.parentRefs": PARENT},
+])
+def test_gateways_are_published_only_if_they_check_their_clients(published: dict[str, object]) -> None:
+    for still_open in (
+        {},
+        {"gateway.tls.secret": "t"},
+        {"gateway.config": '[keys]\n# registry = true\n# file = "k"\naudit = "/tmp/audit.jsonl"'},
+    ):
+        with pytest.raises(Refused, match="without API keys"):
+            render(merged(LEAST, nested({**published, **still_open})))
+
+    for closed in (
+        {"gateway.config": '[keys]\nfile = "/etc/assay/keys/keys.toml"'},
+        {"gateway.config": "keys.registry = true"},
+        {"gateway.args": ["--keys", "/etc/assay/keys/keys.toml"]},
+        {"gateway.tls.secret": "t", "gateway.tls.clients": True},
+    ):
+        render(merged(LEAST, nested({**published, **closed})))
 
 
 def test_names_for_which_kubernetes_creates_no_pods_are_refused():

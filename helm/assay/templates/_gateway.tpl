@@ -146,3 +146,19 @@ The policies and the engines' models that the chart mounts for gateways, as a JS
 {{- if and (eq .name "HF_HUB_OFFLINE") (has (toString .value | lower) (list "1" "on" "yes" "true")) }}true{{ end }}
 {{- end }}
 {{- end }}
+
+{{/* Refuses to publish gateways at which anybody could score, and read the samples. */}}
+{{- define "assay.gateway.checkClosed" -}}
+{{- $gateway := .Values.gateway }}
+{{- $hasRoute := or $gateway.ingress.host $gateway.httpRoute.parentRefs $gateway.grpcRoute.parentRefs }}
+{{- $checksClients := and $gateway.tls.clients (include "assay.gateway.tls" .) }}
+{{- if and (or $hasRoute (ne $gateway.service.type "ClusterIP")) (not $checksClients) (not $gateway.allowOpen) }}
+{{- $config := fromJson (include "assay.fromToml" (dict "root" . "place" "gateway.config" "text" $gateway.config)) }}
+{{- /* an older Helm reads no booleans of TOML */}}
+{{- $hasRegistry := regexMatch `(?m)^[^#\n]*\bregistry[ \t]*=[ \t]*true` $gateway.config }}
+{{- $hasFlag := regexMatch `(^| )--keys[ =]` (join " " $gateway.args) }}
+{{- if not (or (dig "keys" "file" "" $config) $hasRegistry $hasFlag) }}
+{{- fail "the gateways would be reachable from outside without API keys: set [keys] in gateway.config, or gateway.tls.clients, or gateway.allowOpen if your own proxy checks the clients" }}
+{{- end }}
+{{- end }}
+{{- end }}

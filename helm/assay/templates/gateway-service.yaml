@@ -1,3 +1,4 @@
+{{- include "assay.gateway.checkClosed" . }}
 {{- $part := dict "root" . "part" "gateway" }}
 apiVersion: v1
 kind: Service

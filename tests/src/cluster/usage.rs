@@ -145,5 +145,5 @@ async fn killed_gateways_hold_little_of_a_budget_and_the_status_shows_it() {
     let listed: Value = at_etcd(&cluster, "keys list --json").parse().unwrap();
     let [spent, held, remaining] =
         ["spent", "held_by_absent", "remaining"].map(|field| listed["budgets"][0][field].as_u64().unwrap());
-    assert!((1..=600).contains(&held) && spent + held + remaining == 100_000, "{listed}");
+    assert!((1..=2_000).contains(&held) && spent + held + remaining == 100_000, "{listed}");
 }

@@ -62,7 +62,7 @@ const MAX_ROUNDING_LOSS: u32 = FULL_PART / 256;
 /// The largest reserve is the rest of the budget, divided by this and by the number of gateways.
 const MAX_RESERVE_DIVISOR: u64 = 4;
 /// The reserve for an unused key is the rest of the budget, divided by this.
-const MIN_RESERVE_DIVISOR: u64 = 1_000;
+const MIN_RESERVE_DIVISOR: u64 = 100;
 /// Between these bounds, a gateway reserves this many tokens for each one that it has recently used.
 const RESERVE_PER_USED_TOKEN: u64 = 2;
 /// Minimum time between two writes that only report the spent tokens.

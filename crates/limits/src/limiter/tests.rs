@@ -147,7 +147,7 @@ fn gateways_without_the_registry_serve_until_their_budget_lease_is_spent() {
 
 #[test]
 fn a_killed_gateway_loses_its_budget_lease_and_a_leaving_one_returns_it() {
-    for (event, budget_left) in [(ClusterEvent::Kill(0), 29_970), (ClusterEvent::ShutDown(0), 30_000)] {
+    for (event, budget_left) in [(ClusterEvent::Kill(0), 29_700), (ClusterEvent::ShutDown(0), 30_000)] {
         let mut cluster = LimiterCluster::new(1, LIMITS);
         cluster.run_seconds(3);
         apply(&mut cluster, &event);

@@ -92,7 +92,7 @@ fn serve_an_hour(cluster: &mut LimiterCluster, busy_count: usize, tokens_per_hou
 fn an_unused_key_keeps_its_budget_through_crashes() {
     for budget in ["200/day", "6000/month", "50000000000/month"] {
         for (gateway_count, old_count) in [(1, 0), (2, 0), (2, 1)] {
-            for (kills, min_percent) in [(8, 95), (150, 75)] {
+            for (kills, min_percent) in [(8, 90), (150, 20)] {
                 let mut cluster = start(gateway_count, old_count, only_budget(budget));
                 crash(&mut cluster, kills);
                 assert!(cluster.entry_bytes() < 5_000, "{} bytes", cluster.entry_bytes());
@@ -105,6 +105,14 @@ fn an_unused_key_keeps_its_budget_through_crashes() {
             }
         }
     }
+}
+
+#[test]
+fn a_gateway_that_has_never_served_a_key_takes_over_without_the_registry() {
+    let mut cluster = start(2, 0, budget_per("day"));
+    cluster.set_registry_down(true);
+    cluster.run_seconds(5);
+    assert_eq!(send(&mut cluster, 1, &[BUDGET * 7 / 1_000]), Some(0));
 }
 
 #[test]
@@ -122,7 +130,7 @@ fn the_reserve_of_a_key_that_is_no_longer_used_shrinks() {
     let mut cluster = start(2, 0, budget_per("month"));
     send(&mut cluster, 0, &[BUDGET / 10]).unwrap();
 
-    for (days, reserve) in [(1, BUDGET / 10..BUDGET / 8), (2, 1..BUDGET / 1_000)] {
+    for (days, reserve) in [(1, BUDGET / 10..BUDGET / 8), (2, 1..BUDGET / 100)] {
         cluster.elapsed_millis += DAY_MILLIS;
         take_turns(&mut cluster, 2);
         assert!(reserve.contains(&(cluster.leased_tokens(0) - BUDGET / 10)), "after {days} days");

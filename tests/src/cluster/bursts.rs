@@ -82,12 +82,16 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
         request(&format!("/get_reward{query}"), "default", &json!({ "query": ["eight"], "prompts": [padding] })),
         request(&format!("/classify{query}"), "default", &json!({ "input": "eight", "user": padding })),
     ];
-    let calls: JoinSet<_> =
+    let mut calls: JoinSet<_> =
         rollouts.iter().cycle().take(count).map(|rollout| client.clone().send(rollout.clone())).collect();
     wait_until("the burst waits", ARRIVAL_TIMEOUT, || {
         std::thread::sleep(Duration::from_millis(200));
         metric(up, "assay_waiting_messages") >= count - MAX_READ_ROLLOUTS
     });
+    let of_reward_function = json!({ "items": [{ "text": "eight", "unused": padding.repeat(2) }] });
+    let patient = request("/assay/v1/score?timeout=900", "default", &of_reward_function);
+    let patient = patient.replacen("\r\n", "\r\nx-assay-stall-timeout: 900\r\n", 1);
+    calls.spawn(client.clone().send(patient.into()));
     let beyond_short_wait = sleep(RESERVE_TIMEOUT + Duration::from_secs(1));
 
     let short = json!({ "query": ["4 + 4? 8"], "prompts": ["4 + 4?"] });

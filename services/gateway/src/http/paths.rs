@@ -214,8 +214,10 @@ fn is_bare_row(body: &[u8]) -> bool {
 /// Returns the time until which a request waits for memory. Clients that retry after a 429 get it early.
 fn memory_deadline(head: &DialectRequest) -> Instant {
     let early = Instant::now() + RESERVE_TIMEOUT;
+    // after a 429, a reward function would upload its rollouts again
+    let waits = head.clients.wait_timeout.is_some() || matches!(head.stall_timeout(), Ok(Some(_)));
     match head.deadline() {
-        Ok(deadline) if head.clients.wait_timeout.is_some() => deadline,
+        Ok(deadline) if waits => deadline,
         Ok(deadline) => deadline.min(early),
         // the handler reports it
         Err(_) => early,

@@ -1,7 +1,7 @@
 //! Finds the groups in a list of whole conversations, as trainers send it.
 //!
-//! A replica computes a shared prompt once. Loads would count it for each conversation, and so give too little to the
-//! replica with the short ones. Joined into one item, they are divided like any group.
+//! A replica computes a shared prompt once. If the conversations stayed apart, the gateway would count that prompt once
+//! for each, and overrate the replica's load. Joined into one item, they are divided like any group.
 
 use std::mem;
 use std::ops::Range;

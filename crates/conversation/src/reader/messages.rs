@@ -1,4 +1,4 @@
-//! Reads the messages of all formats into the one of chat templates.
+//! Converts the messages of all formats to the format that chat templates read.
 //!
 //! There, a turn of the assistant is one message with `content`, `reasoning_content` and `tool_calls`, and each result
 //! of a tool is a message. Other formats spread a turn over several entries, or put results into the user's message.

@@ -69,7 +69,7 @@ pub(crate) use crate::weights::device_layout::FillBuffer;
 /// Returns the version of the device code for a replica of `world_size` ranks. Must grow with every change that may
 /// change the bits of a score on a device.
 pub(crate) fn kernel_version(world_size: usize) -> u32 {
-    // the rounding of sums over two ranks has changed once more (docs/design/gpu.md)
+    // two ranks round their sums in a way of their own (docs/design/gpu.md)
     if world_size == 2 { 3 } else { 2 }
 }
 

@@ -41,7 +41,7 @@ impl EtcdHost {
         nodes.iter().any(|SeenNode { record, .. }| record.name == self.node && (record.has_left() || !self.is(record)))
     }
 
-    /// Returns true if etcd's port is open. That of a suspended or stalled etcd is, although it does not answer.
+    /// Returns true if etcd's port is open. A suspended or stalled etcd does not answer, but keeps its port open.
     pub(super) fn listens(&self) -> bool {
         TcpStream::connect_timeout(&self.address, CONNECT_TIMEOUT).is_ok()
     }

@@ -89,7 +89,7 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
         metric(up, "assay_waiting_messages") >= count - MAX_READ_ROLLOUTS
     });
     let of_reward_function = json!({ "items": [{ "text": "eight", "unused": padding.repeat(2) }] });
-    let patient = request("/assay/v1/score?timeout=900", "default", &of_reward_function);
+    let patient = request("/assay/v1/score?timeout=3600", "default", &of_reward_function);
     let patient = patient.replacen("\r\n", "\r\nx-assay-stall-timeout: 900\r\n", 1);
     calls.spawn(client.clone().send(patient.into()));
     let beyond_short_wait = sleep(RESERVE_TIMEOUT + Duration::from_secs(1));

@@ -214,10 +214,13 @@ fn is_bare_row(body: &[u8]) -> bool {
 /// Returns the time until which a request waits for memory. Clients that retry after a 429 get it early.
 fn memory_deadline(head: &DialectRequest) -> Instant {
     let early = Instant::now() + RESERVE_TIMEOUT;
-    // after a 429, a reward function would upload its rollouts again
-    let waits = head.clients.wait_timeout.is_some() || matches!(head.stall_timeout(), Ok(Some(_)));
     match head.deadline() {
-        Ok(deadline) if waits => deadline,
+        Ok(deadline) if head.clients.wait_timeout.is_some() => deadline,
+        // After a 429, a reward function uploads its rollouts again. It keeps most of its time for other gateways.
+        Ok(deadline) if matches!(head.stall_timeout(), Ok(Some(_))) => {
+            let quarter = deadline.saturating_duration_since(Instant::now()) / 4;
+            deadline.min(early.max(Instant::now() + quarter))
+        }
         Ok(deadline) => deadline.min(early),
         // the handler reports it
         Err(_) => early,

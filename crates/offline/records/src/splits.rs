@@ -22,7 +22,12 @@ const SPLIT_WORDS: [&str; 13] = [
 /// `train.jsonl`.
 pub fn split_patterns(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
     let read = BTreeSet::from_iter(files);
-    let others = Vec::from_iter(all_data_files(folder).into_iter().filter(|other| !read.contains(other)));
+    // looser names are often those of results, as in `eval/scores.jsonl` or `training_log.csv`
+    let depth = path_names(folder).len();
+    let is_split =
+        |file: &Path| path_names(file).get(depth).is_some_and(|name| is_split_name(SetPart::parse(name).set));
+    let others =
+        Vec::from_iter(all_data_files(folder).into_iter().filter(|file| !read.contains(file) && is_split(file)));
     let all = patterns_of(folder, &[files, &others].concat());
     // a folder may keep old splits beside the file that is read
     if all == patterns_of(folder, &others) { Vec::new() } else { all }
@@ -71,15 +76,16 @@ fn loose_pattern(name: &str, extension: &str) -> String {
 
 /// Returns the split of a file whose name or folder is that of a split, and a pattern for that split's files.
 fn find_by_name(folders: &[&str], name: &str, extension: &str) -> Option<(String, String)> {
-    let is_split = |name: &str| SPLIT_NAMES.iter().any(|split| split.eq_ignore_ascii_case(name));
-    if let Some(folder) = folders.iter().map(|folder| folder.trim_start_matches("split=")).find(|name| is_split(name)) {
+    if let Some(folder) =
+        folders.iter().map(|folder| folder.trim_start_matches("split=")).find(|name| is_split_name(name))
+    {
         return Some((folder.to_lowercase(), format!("*.{extension}")));
     }
 
     match SetPart::parse(name) {
         // with the digit, the pattern for `test` leaves `test-hard` out
         SetPart { set, parts: Some(_) } => Some((set.to_lowercase(), format!("{set}-[0-9]*.{extension}"))),
-        SetPart { set, .. } if is_split(set) => Some((set.to_lowercase(), format!("{set}.*{extension}"))),
+        SetPart { set, .. } if is_split_name(set) => Some((set.to_lowercase(), format!("{set}.*{extension}"))),
         SetPart { .. } => None,
     }
 }
@@ -95,6 +101,10 @@ fn find_by_words(names: &[&str]) -> Option<String> {
 fn split_words(name: &str) -> impl Iterator<Item = &str> {
     let words = name.split(|letter: char| "-._ =".contains(letter) || letter.is_ascii_digit());
     words.filter(|word| SPLIT_WORDS.iter().any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+fn is_split_name(name: &str) -> bool {
+    SPLIT_NAMES.iter().any(|split| split.eq_ignore_ascii_case(name))
 }
 
 fn is_train(word: &str) -> bool {
@@ -137,7 +147,9 @@ mod tests {
             (["train.jsonl", "test.parquet", "notes.txt"], 2),
             (["train/a.jsonl", "val.jsonl", "notes.txt"], 2),
             (["train.jsonl", "test.parquet/a.parquet", "train.csv"], 2),
-            (["pairs.jsonl", "old/train.jsonl", "old/test.jsonl"], 0),
+            (["pairs.jsonl", "train/a.jsonl", "test/a.jsonl"], 0),
+            (["train.jsonl", "eval/scores.jsonl", "eval_results.csv"], 1),
+            (["test.jsonl", "raw/train.csv", "training_log.csv"], 1),
         ] {
             let folder = tempfile::tempdir().unwrap();
             for file in names.map(|name| folder.path().join(name)) {

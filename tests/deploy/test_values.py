@@ -279,6 +279,7 @@ def test_gateways_are_published_only_if_they_check_their_clients(published: dict
     for closed in (
         {"gateway.config": '[keys]\nfile = "/etc/assay/keys/keys.toml"'},
         {"gateway.config": "keys.registry = true"},
+        {"gateway.config": '[tls]\nclient_ca = "/etc/assay/own/ca.crt"'},
         {"gateway.args": ["--keys", "/etc/assay/keys/keys.toml"]},
         {"gateway.tls.secret": "t", "gateway.tls.clients": True},
     ):

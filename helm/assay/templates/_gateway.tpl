@@ -157,7 +157,7 @@ The policies and the engines' models that the chart mounts for gateways, as a JS
 {{- /* an older Helm reads no booleans of TOML */}}
 {{- $hasRegistry := regexMatch `(?m)^[^#\n]*\bregistry[ \t]*=[ \t]*true` $gateway.config }}
 {{- $hasFlag := regexMatch `(^| )--keys[ =]` (join " " $gateway.args) }}
-{{- if not (or (dig "keys" "file" "" $config) $hasRegistry $hasFlag) }}
+{{- if not (or (dig "keys" "file" "" $config) (dig "tls" "client_ca" "" $config) $hasRegistry $hasFlag) }}
 {{- fail "the gateways would be reachable from outside without API keys: set [keys] in gateway.config, or gateway.tls.clients, or gateway.allowOpen if your own proxy checks the clients" }}
 {{- end }}
 {{- end }}

@@ -40,6 +40,10 @@ def golden(args):
         folder = os.path.join(args.golden, name)
         if not os.path.exists(os.path.join(folder, "expected.json")):
             continue
+        # transformers lacks the code of such a model, so its committed error counts
+        with open(os.path.join(folder, "config.json")) as file:
+            if "auto_map" in json.load(file):
+                continue
         with open(os.path.join(folder, "expected.json")) as file:
             rows = json.load(file)[:args.rows]
         model = transformers.AutoModelForSequenceClassification.from_pretrained(

@@ -12,14 +12,18 @@
 //! al. 2024).
 
 mod balance;
+mod kernel;
 mod product;
 mod rotation;
 mod rows;
+#[cfg(target_arch = "x86_64")]
+mod vnni;
 mod weights;
 #[cfg(target_arch = "x86_64")]
 mod winograd;
 
 pub use self::balance::{MatrixSizes, balance};
+pub use self::kernel::int8_instructions;
 pub(super) use self::product::{Int8Product, WIDENED_PAIRS};
 pub(super) use self::rows::{Int8Rows, Int8Strips};
 pub(super) use self::weights::Int8Weights;
@@ -27,6 +31,8 @@ pub use self::weights::int8_bytes;
 
 /// The integer that the largest magnitude of a row or a column becomes.
 const MAX_INTEGER: i16 = 127;
+/// The number that is added to those of a row for a tile that needs unsigned bytes.
+const ROW_OFFSET: i32 = 128;
 /// Largest depth whose sums fit 32 bits.
 pub const INT8_MAX_DEPTH: usize = i32::MAX as usize / MAX_INTEGER.pow(2) as usize;
 

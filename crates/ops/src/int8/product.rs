@@ -1,5 +1,5 @@
-//! Multiplies 8-bit integers in lanes of 16 bits: with [Winograd's tile](super::winograd) on AVX2, and elsewhere with the
-//! tile of int16. A block of weights is widened once, and stays in the L1 cache while all rows pass it.
+//! Multiplies 8-bit integers with the [selected tile](super::kernel). Without VNNI, that has lanes of 16 bits. A block of
+//! weights is then widened once, and stays in the L1 cache while all rows pass it.
 //!
 //! AVX2's instruction for bytes saturates at 16 bits, and the steps that avoid this take more time than it saves.
 
@@ -9,16 +9,22 @@ use collective::LINE_BYTES;
 use pulp::Simd;
 use pulp::bytemuck::{cast, cast_slice_mut};
 
+use super::kernel::Kernel;
 use super::rows::Int8Strips;
+#[cfg(target_arch = "x86_64")]
+use super::vnni::VnniProduct;
 use super::weights::Int8Weights;
 #[cfg(target_arch = "x86_64")]
-use super::winograd::{self, WinogradProduct};
+use super::winograd::WinogradProduct;
 use crate::int16::{self, BlockProduct, MAX_BLOCK_LEN, Target, WeightBlock, to_f32s};
 use crate::prefetch::{CacheLines, Prefetcher};
 use crate::tile::{MAX_LANES, STRIP_VECTORS, SumSlots, UNROLL, strips_mut};
 
 /// Number of 32-bit words that hold any widened block.
 pub(crate) const WIDENED_PAIRS: usize = MAX_BLOCK_LEN / 2 * STRIP_VECTORS * MAX_LANES;
+
+/// Maximum length of a block that is not widened. It has as many bytes as a widened one, and changes no bit.
+const MAX_BYTE_BLOCK_LEN: usize = 2 * MAX_BLOCK_LEN;
 
 /// The product of some rows with a strip of columns, over one block of the depth.
 pub(crate) struct Int8Product<'a> {
@@ -38,22 +44,46 @@ impl Int8Product<'_> {
     /// Adds the product to the sums. `buffer` holds the widened weights.
     #[inline(always)]
     pub(crate) fn add<S: Simd>(self, simd: S, buffer: &mut [f32]) {
-        let weights = self.weights.widen::<S>(self.strip, self.block, buffer);
-        let is_first = self.block.start == 0;
+        let Self { weights, strip, block, .. } = self;
+        let kernel = Kernel::current();
+        let chunks = &weights.chunks[weights.chunk_range(strip, block)];
+        let widened = widen::<S>(if kernel.reads_bytes() { &[] } else { chunks }, block, buffer);
+        let is_first = block.start == 0;
+        #[cfg(target_arch = "x86_64")]
+        let column_terms = is_first.then(|| &weights.own_terms[weights.columns(strip)]);
 
         let (first_sums, second_sums) = self.sums.values.split_at_mut(self.sums.slot_len);
         let terms = [(self.x.first, first_sums, self.ahead), (self.x.second, second_sums, CacheLines::NONE)];
         for (x, sums, ahead) in terms.into_iter().filter(|(x, ..)| x.strips.rows > 0) {
             let sums = cast_slice_mut(sums);
-            #[cfg(target_arch = "x86_64")]
-            if let Some(simd) = winograd::detect() {
-                let column_terms = is_first.then(|| &self.weights.own_terms[self.weights.columns(self.strip)]);
-                WinogradProduct { x: x.strips, row_terms: x.own_terms, weights, column_terms, sums, ahead }.add(simd);
-                continue;
+            match kernel {
+                #[cfg(target_arch = "x86_64")]
+                Kernel::Vnni(vnni) => {
+                    let bytes = &x.bytes[block.start / UNROLL..];
+                    let rows = x.strips.rows;
+                    let strip_chunks = weights.depth.div_ceil(UNROLL);
+                    vnni.add(
+                        simd,
+                        VnniProduct { x: bytes, strip_chunks, rows, weights: chunks, column_terms, sums, ahead },
+                    );
+                }
+                #[cfg(target_arch = "x86_64")]
+                Kernel::Winograd(simd) => {
+                    WinogradProduct {
+                        x: x.strips,
+                        row_terms: x.own_terms,
+                        weights: widened,
+                        column_terms,
+                        sums,
+                        ahead,
+                    }
+                    .add(simd);
+                }
+                Kernel::Int16 => {
+                    let target = Target::Integers { sums, is_first };
+                    int16::add_product(simd, BlockProduct { x: x.strips, weights: widened, target, ahead });
+                }
             }
-
-            let target = Target::Integers { sums, is_first };
-            int16::add_product(simd, BlockProduct { x: x.strips, weights, target, ahead });
         }
 
         if self.block.end == self.weights.depth {
@@ -97,9 +127,32 @@ fn scale_row<S: Simd>(
     sums
 }
 
+/// Writes the chunks of a range of the depth to `buffer` in 16 bits.
+#[inline(always)]
+fn widen<'a, S: Simd>(chunks: &[i32], depth: &Range<usize>, buffer: &'a mut [f32]) -> WeightBlock<'a> {
+    let pairs = &mut cast_slice_mut(buffer)[..2 * chunks.len()];
+
+    let (chunks, _) = S::as_simd_i32s(chunks).0.as_chunks::<STRIP_VECTORS>();
+    let (widened, _) = S::as_mut_simd_i32s(pairs).0.as_chunks_mut().0.as_chunks_mut();
+    for (to, &chunk) in widened.iter_mut().zip(chunks) {
+        let [mut first, mut second] = [chunk; 2];
+        cast_slice_mut::<_, i16>(&mut first).iter_mut().for_each(|both| *both = *both << 8 >> 8);
+        cast_slice_mut::<_, i16>(&mut second).iter_mut().for_each(|both| *both >>= 8);
+        *to = [first, second];
+    }
+    WeightBlock::without_scales(depth.start / UNROLL, pairs)
+}
+
 // === impl Int8Weights ===
 
 impl Int8Weights {
+    /// Returns the length of the blocks in which a matmul walks the depth. A block of a strip fits the L1 cache.
+    #[inline(always)]
+    pub(crate) fn block_len(&self) -> usize {
+        let max_len = if Kernel::current().reads_bytes() { MAX_BYTE_BLOCK_LEN } else { MAX_BLOCK_LEN };
+        self.depth.div_ceil(self.depth.div_ceil(max_len)).next_multiple_of(UNROLL)
+    }
+
     /// Returns the cache lines that hold a range of the depth of a strip.
     #[inline(always)]
     pub(crate) fn cache_lines(&self, strip: usize, depth: &Range<usize>) -> CacheLines {
@@ -107,27 +160,11 @@ impl Int8Weights {
         CacheLines { start: Prefetcher::at(&self.chunks, range.start), count: range.len() * UNROLL / LINE_BYTES }
     }
 
-    /// Writes a range of the depth of a strip to `buffer` in 16 bits.
-    #[inline(always)]
-    fn widen<'a, S: Simd>(&self, strip: usize, depth: &Range<usize>, buffer: &'a mut [f32]) -> WeightBlock<'a> {
-        let chunks = &self.chunks[self.chunk_range(strip, depth)];
-        let pairs = &mut cast_slice_mut(buffer)[..2 * chunks.len()];
-
-        let (chunks, _) = S::as_simd_i32s(chunks).0.as_chunks::<STRIP_VECTORS>();
-        let (widened, _) = S::as_mut_simd_i32s(pairs).0.as_chunks_mut().0.as_chunks_mut();
-        for (to, &chunk) in widened.iter_mut().zip(chunks) {
-            let [mut first, mut second] = [chunk; 2];
-            cast_slice_mut::<_, i16>(&mut first).iter_mut().for_each(|both| *both = *both << 8 >> 8);
-            cast_slice_mut::<_, i16>(&mut second).iter_mut().for_each(|both| *both >>= 8);
-            *to = [first, second];
-        }
-        WeightBlock::without_scales(depth.start / UNROLL, pairs)
-    }
-
     #[inline(always)]
     fn chunk_range(&self, strip: usize, depth: &Range<usize>) -> Range<usize> {
         let first = strip * self.depth.div_ceil(UNROLL);
-        (first + depth.start / UNROLL) * self.strip_columns..(first + depth.end.div_ceil(UNROLL)) * self.strip_columns
+        let index = |chunk: usize| self.start + (first + chunk) * self.strip_columns;
+        index(depth.start / UNROLL)..index(depth.end.div_ceil(UNROLL))
     }
 
     #[inline(always)]

@@ -1,17 +1,23 @@
-//! The input of a matmul: balanced, rotated, and rounded to 8-bit integers. Each is held in 16 bits, as the
-//! [tiles](super::product) read them.
+//! The input of a matmul: balanced, rotated, and rounded to 8-bit integers. They are stored as the
+//! [selected tile](super::kernel) reads them.
 
 use std::cell::RefCell;
 use std::ops::Range;
 
+use collective::Activations;
+use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
 use super::MAX_INTEGER;
-use super::rotation::{blocks, rotate_between, rotate_within};
+use super::kernel::Kernel;
+use super::rotation::rotate_rows;
 use super::weights::Int8Weights;
 use crate::int16::{CHUNK_LEN, Int16Rows, RoundedStrip, RowStrips, Scaling, padded};
 use crate::tile::{STRIP_ROWS, UNROLL};
-use crate::vectorised;
+use crate::{dispatch, vectorised};
+
+/// The raised bytes of each row of a strip, for one chunk of the depth. They have the order of the weights' bytes.
+pub(super) type ByteChunk = [i32; STRIP_ROWS];
 
 /// Rounded rows, of which the last ones have two terms.
 #[derive(Default)]
@@ -28,10 +34,13 @@ struct TermBuffer {
     integers: Int16Rows,
     /// The sum of `x0·x1` over the chunks of each row, for Winograd's tile.
     own_terms: Vec<[i32; STRIP_ROWS]>,
+    /// `[strip][chunk]`, for the tile of VNNI.
+    bytes: Vec<ByteChunk>,
+    strip_chunks: usize,
 }
 
 /// One strip of a [`TermBuffer`], for writing.
-type TermStrip<'a> = (RoundedStrip<'a>, &'a mut [i32; STRIP_ROWS]);
+type TermStrip<'a> = (RoundedStrip<'a>, &'a mut [i32; STRIP_ROWS], &'a mut [ByteChunk]);
 
 /// Consecutive strips of [`Int8Rows`].
 #[derive(Clone, Copy)]
@@ -48,11 +57,13 @@ pub(super) struct Term<'a> {
     pub(super) strips: RowStrips<'a>,
     #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only AVX2 has Winograd's tile"))]
     pub(super) own_terms: &'a [[i32; STRIP_ROWS]],
+    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only x86 has VNNI"))]
+    pub(super) bytes: &'a [ByteChunk],
 }
 
 thread_local! {
     /// A strip after its rotation. Kept between strips, because new memory has to be cleared.
-    static ROTATED: RefCell<Vec<[f32; CHUNK_LEN]>> = RefCell::default();
+    static ROTATED: RefCell<Activations> = RefCell::default();
 }
 
 // === impl Int8Rows ===
@@ -70,12 +81,11 @@ impl Int8Rows {
         let terms = self.first.reshape(rows, depth).zip(second);
 
         x.par_chunks(STRIP_ROWS * depth).zip(terms).for_each(|(strip, (mut first, mut second))| {
-            let is_whole = strip.len() == first.0.chunks.len() * CHUNK_LEN;
+            let is_whole = strip.len() == depth.div_ceil(UNROLL) * CHUNK_LEN;
             let strip = if is_whole { strip.as_chunks().0 } else { &padded(strip, depth) };
             ROTATED.with_borrow_mut(|rotated| {
-                rotated.resize(rotated.len().max(strip.len()), [0.0; CHUNK_LEN]);
-                let rotated = &mut rotated[..strip.len()];
-                vectorised!(rotate_strip(strip, &weights.input_factors, rotated));
+                let (rotated, _) = rotated.reshape(strip.len(), CHUNK_LEN).as_chunks_mut();
+                dispatch!(Rotation { strip, factors: &weights.input_factors, to: rotated });
                 vectorised!(round_strip(rotated, &mut first, second.as_mut()));
             });
         });
@@ -106,29 +116,35 @@ impl Int8Rows {
 impl TermBuffer {
     /// Changes the shape, and iterates over the strips.
     fn reshape(&mut self, rows: usize, depth: usize) -> impl IndexedParallelIterator<Item = TermStrip<'_>> {
-        self.integers.reshape(rows, depth, 1);
+        // the format that the tile does not read keeps one chunk for each strip
+        let [wide_depth, byte_depth] = if Kernel::current().reads_bytes() { [1, depth] } else { [depth, 1] };
+        self.integers.reshape(rows, wide_depth, 1);
         self.own_terms.resize(rows.div_ceil(STRIP_ROWS), [0; STRIP_ROWS]);
-        self.integers.strips_mut().zip(&mut self.own_terms)
+        self.strip_chunks = byte_depth.div_ceil(UNROLL);
+        self.bytes.resize(self.bytes.len().max(self.own_terms.len() * self.strip_chunks), [0; STRIP_ROWS]);
+        (self.integers.strips_mut(), &mut self.own_terms, self.bytes.par_chunks_mut(self.strip_chunks)).into_par_iter()
     }
 
     fn strips(&self, first_row: usize, rows: usize) -> Term<'_> {
         let own_terms = self.own_terms.get(first_row / STRIP_ROWS..).unwrap_or_default();
-        Term { strips: self.integers.strips(first_row, rows), own_terms }
+        let bytes = self.bytes.get(first_row / STRIP_ROWS * self.strip_chunks..).unwrap_or_default();
+        Term { strips: self.integers.strips(first_row, rows), own_terms, bytes }
     }
 }
 
-#[inline(always)]
-fn rotate_strip(strip: &[[f32; CHUNK_LEN]], factors: &[f32], to: &mut [[f32; CHUNK_LEN]]) {
-    for block in blocks(factors.len()) {
-        let (factors, _) = factors[block.clone()].as_chunks::<UNROLL>();
-        let chunks = block.start / UNROLL..block.end / UNROLL;
-        let block = &mut to[chunks.clone()];
-        for (to, (&chunk, &factors)) in block.iter_mut().zip(strip[chunks].iter().zip(factors)) {
-            for (to, &[a, b, c, d]) in to.as_chunks_mut().0.iter_mut().zip(chunk.as_chunks().0) {
-                *to = rotate_within([a * factors[0], b * factors[1], c * factors[2], d * factors[3]]);
-            }
-        }
-        rotate_between(block);
+/// The rotation of a strip.
+struct Rotation<'a> {
+    strip: &'a [[f32; CHUNK_LEN]],
+    factors: &'a [f32],
+    to: &'a mut [[f32; CHUNK_LEN]],
+}
+
+impl WithSimd for Rotation<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn with_simd<S: Simd>(self, simd: S) {
+        rotate_rows(simd, self.strip, self.factors, self.to);
     }
 }
 
@@ -136,9 +152,9 @@ fn rotate_strip(strip: &[[f32; CHUNK_LEN]], factors: &[f32], to: &mut [[f32; CHU
 fn round_strip(strip: &mut [[f32; CHUNK_LEN]], first: &mut TermStrip<'_>, second: Option<&mut TermStrip<'_>>) {
     let scaling = round_term(strip, first);
     if let Some(second) = second {
-        for (chunk, integers) in strip.iter_mut().zip(&*first.0.chunks) {
-            for lane in 0..CHUNK_LEN {
-                chunk[lane] = f32::from(integers[lane]).mul_add(-scaling.scales[lane], chunk[lane]);
+        for chunk in &mut *strip {
+            for (lane, x) in chunk.iter_mut().enumerate() {
+                *x = f32::from(scaling.round(lane, *x)).mul_add(-scaling.scales[lane], *x);
             }
         }
         round_term(strip, second);
@@ -147,14 +163,19 @@ fn round_strip(strip: &mut [[f32; CHUNK_LEN]], first: &mut TermStrip<'_>, second
 
 #[inline(always)]
 #[cfg_attr(not(target_arch = "x86_64"), expect(unused_variables, reason = "only AVX2 has Winograd's tile"))]
-fn round_term(strip: &[[f32; CHUNK_LEN]], (to, own_terms): &mut TermStrip<'_>) -> Scaling<CHUNK_LEN> {
+fn round_term(strip: &[[f32; CHUNK_LEN]], (to, own_terms, bytes): &mut TermStrip<'_>) -> Scaling<CHUNK_LEN> {
     let scaling = Scaling::up_to::<UNROLL>(strip, MAX_INTEGER);
-    scaling.round_all(strip, to.chunks);
     to.scales[0] = std::array::from_fn(|row| scaling.scales[row * UNROLL]);
 
-    #[cfg(target_arch = "x86_64")]
-    if let Some(simd) = super::winograd::detect() {
-        **own_terms = super::winograd::row_terms(simd, to.chunks);
+    match Kernel::current() {
+        #[cfg(target_arch = "x86_64")]
+        Kernel::Vnni(_) => super::vnni::round_to_bytes(strip, &scaling, bytes),
+        #[cfg(target_arch = "x86_64")]
+        Kernel::Winograd(simd) => {
+            scaling.round_all(strip, to.chunks);
+            **own_terms = super::winograd::row_terms(simd, to.chunks);
+        }
+        Kernel::Int16 => scaling.round_all(strip, to.chunks),
     }
     scaling
 }

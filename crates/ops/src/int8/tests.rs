@@ -67,6 +67,16 @@ impl Case {
         let shape = format!("{} x {} x {}", self.rows.len(), self.balance.len(), self.columns.len());
         assert!(self.multiply() == self.multiply_plainly(), "{shape}, {} with two terms", self.two_term_rows);
         check_widths(&shape, || self.multiply());
+
+        // the tiles of older processors, also on one that has VNNI
+        #[cfg(target_arch = "x86_64")]
+        for vectors in [None, pulp::x86::V3::try_new().map(crate::dispatch::Vectors::Avx2)] {
+            let threads = rayon::ThreadPoolBuilder::new().num_threads(2).start_handler(move |_| {
+                crate::dispatch::SELECTED.set(vectors);
+                super::kernel::IGNORES_VNNI.set(true);
+            });
+            assert!(threads.build().unwrap().install(|| self.multiply()) == self.multiply(), "{shape}, {vectors:?}");
+        }
     }
 
     /// Returns the root mean square of the errors, relative to that of the exact products.

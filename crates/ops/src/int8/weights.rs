@@ -2,10 +2,12 @@
 
 use std::ops::Range;
 
+use collective::LINE_BYTES;
 use rayon::prelude::*;
 
-use super::MAX_INTEGER;
-use super::rotation::{blocks, normalized, rotate_between};
+use super::kernel::Kernel;
+use super::rotation::{blocks, normalized, rotate_columns};
+use super::{MAX_INTEGER, ROW_OFFSET};
 use crate::int16::{Scaling, pair};
 use crate::tile::UNROLL;
 use crate::{WeightValues, vectorised};
@@ -16,10 +18,12 @@ pub(crate) struct Int8Weights {
     /// `[strip][chunk of the depth][column]`. The low bytes of both halves of a chunk are its first pair of weights,
     /// and the high bytes its second pair.
     pub(super) chunks: Vec<i32>,
+    /// The index of the first chunk, which begins a cache line.
+    pub(super) start: usize,
     /// `[strip][column]`.
     pub(super) scales: Vec<f32>,
-    /// The sum of `w0·w1` over the chunks of each column, for Winograd's tile.
-    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only AVX2 has Winograd's tile"))]
+    /// The number that the tile subtracts from each sum of a column.
+    #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only the tiles of x86 have own terms"))]
     pub(super) own_terms: Vec<i32>,
     /// The inverse of each input's balance, [`normalized`].
     pub(super) input_factors: Vec<f32>,
@@ -34,11 +38,13 @@ impl Int8Weights {
         let strip_values = depth * strip_columns;
         let strip_chunks = depth.div_ceil(UNROLL) * strip_columns;
         let strips = range.len() / strip_values;
-        let mut chunks = vec![0; strips * strip_chunks];
+        let mut chunks = vec![0; strips * strip_chunks + LINE_BYTES / size_of::<i32>()];
+        // a vector that crosses a cache line takes two loads
+        let start = chunks.as_ptr().align_offset(LINE_BYTES).min(LINE_BYTES / size_of::<i32>());
         let mut scales = vec![0.0; strips * strip_columns];
 
         let factors = normalized(balance.iter().copied());
-        let strips = chunks.par_chunks_mut(strip_chunks).zip(scales.par_chunks_mut(strip_columns));
+        let strips = chunks[start..].par_chunks_exact_mut(strip_chunks).zip(scales.par_chunks_mut(strip_columns));
         let new_buffer = || vec![0.0; strip_chunks * UNROLL];
         strips.enumerate().for_each_init(new_buffer, |buffer, (strip, (chunks, scales))| {
             let first = range.start + strip * strip_values;
@@ -53,10 +59,12 @@ impl Int8Weights {
             });
         });
 
-        let own_terms =
-            chunks.par_chunks(strip_chunks).flat_map_iter(|strip| own_terms(strip, strip_columns)).collect();
+        let own_terms = chunks[start..]
+            .par_chunks_exact(strip_chunks)
+            .flat_map_iter(|strip| own_terms(strip, strip_columns))
+            .collect();
         let input_factors = normalized(balance.iter().map(|factor| 1.0 / factor));
-        Self { chunks, scales, own_terms, input_factors, depth, strip_columns }
+        Self { chunks, start, scales, own_terms, input_factors, depth, strip_columns }
     }
 }
 
@@ -69,7 +77,7 @@ fn round_strip<const COLUMNS: usize>(strip: &mut [f32], factors: &[f32], to: &mu
         for (weights, factor) in block.iter_mut().zip(&factors[range]) {
             weights.iter_mut().for_each(|weight| *weight *= factor);
         }
-        rotate_between(block);
+        rotate_columns(block);
     }
 
     let scaling = Scaling::up_to::<1>(strip, MAX_INTEGER);
@@ -84,10 +92,13 @@ fn round_strip<const COLUMNS: usize>(strip: &mut [f32], factors: &[f32], to: &mu
 
 fn own_terms(strip: &[i32], columns: usize) -> Vec<i32> {
     let mut sums = vec![0; columns];
+    let reads_bytes = Kernel::current().reads_bytes();
     vectorised!(for chunks in strip.chunks_exact(columns) {
         for (sum, chunk) in sums.iter_mut().zip(chunks) {
             let weight = |byte: u32| chunk << (24 - 8 * byte) >> 24;
-            *sum += weight(0) * weight(1) + weight(2) * weight(3);
+            let of_offset = ROW_OFFSET * (weight(0) + weight(1) + weight(2) + weight(3));
+            let of_winograd = weight(0) * weight(1) + weight(2) * weight(3);
+            *sum = i32::wrapping_add(*sum, if reads_bytes { of_offset } else { of_winograd });
         }
     });
     sums

@@ -8,7 +8,6 @@ use pulp::bytemuck::{cast, cast_slice, cast_slice_mut, pod_read_unaligned};
 use pulp::x86::V3;
 use pulp::{i16x16, i32x8};
 
-use crate::dispatch::Vectors;
 use crate::int16::{CHUNK_LEN, RowStrips, WeightBlock, pair};
 use crate::prefetch::CacheLines;
 use crate::tile::{STRIP_ROWS, STRIP_VECTORS, UNROLL};
@@ -32,15 +31,6 @@ pub(super) struct WinogradProduct<'a> {
     pub(super) sums: &'a mut [i32],
     /// The weights that a matmul will multiply next.
     pub(super) ahead: CacheLines,
-}
-
-/// Returns the processor's vectors if this tile is the fastest for them.
-#[inline(always)]
-pub(super) fn detect() -> Option<V3> {
-    match Vectors::current() {
-        Vectors::Avx2(simd) if !std::arch::is_x86_feature_detected!("avxvnni") => Some(simd),
-        _ => None,
-    }
 }
 
 impl WinogradProduct<'_> {

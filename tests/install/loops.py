@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-PRODUCTS = ("vfmadd231ps", "vpmaddwd", "vpdpwssd")
+PRODUCTS = ("vfmadd231ps", "vpmaddwd", "vpdpwssd", "vpdpbusd")
 # every program has these, so a missing one means that the search is broken
 KINDS = {f"{product} {register}" for product in PRODUCTS for register in ("ymm", "zmm")}
 # six rows, two vectors of columns, and four numbers of the depth

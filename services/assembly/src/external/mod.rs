@@ -59,17 +59,8 @@ pub fn serve_through_engine(
     let files = ModelFiles::locate(&spec.source, if is_judge { &[] } else { &classifier::OTHER_FILES }, hub)?;
     let rule = if is_judge { ReadRule::LAST_TOKEN } else { classifier::select_head(&files, spec)?.rule };
     check_decoder_choices(spec)?;
-    let mut sources = files.sources(spec, rule)?;
-    let build_encoder = |sources: &_| Encoder::new(sources).map_err(|error| Error::in_file(&files.folder, error));
     let swift_arguments = if is_judge { None } else { SwiftArguments::read(&files.folder) };
-    if let Some(arguments) = &swift_arguments
-        && spec.chat_template.is_none()
-    {
-        let saved = build_encoder(&sources)?;
-        arguments.check_template(&saved)?;
-        sources.trained_template = arguments.trained_template(&saved);
-    }
-    let encoder = build_encoder(&sources)?;
+    let (sources, encoder) = load_encoder(&files, spec, rule, swift_arguments.as_ref())?;
 
     let quoted =
         QuotedModel { config: &files.config_path(), chat_template: spec.chat_template.as_deref(), source: None };
@@ -129,6 +120,28 @@ pub fn serve_through_engine(
     check_rewards(&model, max_length)?;
     check_room_for_questions(&model)?;
     Ok(model)
+}
+
+/// Loads the tokenizer and the chat template. Unless the user has chosen a template, ms-swift's training decides.
+fn load_encoder(
+    files: &ModelFiles,
+    spec: &ModelSpec,
+    rule: ReadRule,
+    swift_arguments: Option<&SwiftArguments>,
+) -> Result<(Sources, Encoder)> {
+    let build = |sources: &_| Encoder::new(sources).map_err(|error| Error::in_file(&files.folder, error));
+    let mut sources = files.sources(spec, rule)?;
+    let mut encoder = build(&sources)?;
+    if let Some(arguments) = swift_arguments
+        && spec.chat_template.is_none()
+    {
+        arguments.check_template(&encoder)?;
+        sources.trained_template = arguments.trained_template(&encoder);
+        if sources.trained_template.is_some() {
+            encoder = build(&sources)?;
+        }
+    }
+    Ok((sources, encoder))
 }
 
 /// Checks the engines of these models. A URL may be down while another one of its model works.

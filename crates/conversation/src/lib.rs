@@ -52,7 +52,7 @@ pub use reader::{
     format_fields, is_column_at, join_columns, placeholders, replace_in_holder, row_rubric, spelling_of, split_columns,
     split_elements, split_rollout, standard_name,
 };
-pub use reasoning::{ALL_REASONING_TAGS, REASONING_FIELDS, REASONING_TAGS};
+pub use reasoning::{ALL_REASONING_TAGS, EMPTY_REASONING, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{
     begins_known_prompt, declares_tools, has_open_turn, has_several_answers, has_template, is_rendered,
     looks_like_turns, parse_rendered, template_marker,

@@ -7,7 +7,7 @@ pub(crate) const OTHER_REASONING_FIELDS: [&str; 4] = ["reasoningContent", "reaso
 /// The field that the reader sets if a message came with reasoning that it cannot hold, such as encrypted reasoning.
 pub(crate) const OMITTED_REASONING: &str = "omitted_reasoning";
 /// Text that Qwen's templates add before an answer without reasoning.
-pub(crate) const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
+pub const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 /// The spaces and line breaks around reasoning that are a template's layout.
 pub(crate) const MAX_LAYOUT_SPACES: usize = 8;
 /// The tags with which templates open a block of reasoning, and those that close it.

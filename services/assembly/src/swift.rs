@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use checkpoint::file_names::SWIFT_ARGS;
-use conversation::{Input, Message, Role, strip_start_tokens};
+use conversation::{EMPTY_REASONING, Input, Message, Role, strip_start_tokens};
 use prompt::{Encoder, Options};
 use serde_json::Value;
 
@@ -20,7 +20,6 @@ const SAMPLES: [(&str, &str); 5] = [
 const GEMMA: &str = "<bos><start_of_turn>user\nQ<end_of_turn>\n<start_of_turn>model\nA<end_of_turn>";
 const LLAMA3: &str = "<|begin_of_text|><|start_header_id|>user<|end_header_id|>\n\nQ<|eot_id|>\
                       <|start_header_id|>assistant<|end_header_id|>\n\nA<|eot_id|>";
-const EMPTY_REASONING: &str = "<think>\n\n</think>\n\n";
 
 /// The chat templates of the manual that write the texts of these templates.
 const SHIPPED: [(&str, &str); 4] = [

@@ -206,6 +206,7 @@ fn mistakes_are_named_before_a_model_is_loaded() {
         ("eval samples rows.jsonl", "--label correct"),
         ("eval samples rows.jsonl --label right", "no column right"),
         ("eval samples rows.jsonl --label scores", "rename that column"),
+        ("eval samples rows.jsonl --label id", "rename that column"),
         ("eval samples rated.jsonl --label correct", "1 and -1, but has 5"),
         ("eval samples rated.jsonl --label one", "each of 2 responses, but its number of values is 1"),
         ("eval pairs rows.jsonl --label correct", "only for `assay eval samples`"),

@@ -58,10 +58,10 @@ impl Questions {
 /// Refuses files whose labels or groups would give no result or a wrong one, before a model scores them. Returns the
 /// rows that cannot be used.
 pub(super) fn check_rows(files: &[PathBuf], args: &Eval) -> Result<BadRows> {
-    for column in [args.label()?].into_iter().chain(args.group_by.as_deref()) {
-        // the results repeat the id of their row
-        let is_replaced = job::is_reserved_name(column) && column != "id";
-        ensure!(!is_replaced, "the results would replace the column {column}: rename that column");
+    // the results repeat the id of their row, so it may name the task
+    let group_by = args.group_by.as_deref().filter(|column| *column != "id");
+    for column in [args.label()?].into_iter().chain(group_by) {
+        ensure!(!job::is_reserved_name(column), "the results would replace the column {column}: rename that column");
     }
 
     let options = args.scoring.limits.messages.reading();

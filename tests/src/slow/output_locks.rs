@@ -58,6 +58,15 @@ fn a_refused_select_leaves_the_result_of_the_first_one_whole() {
 }
 
 #[test]
+fn score_cannot_replace_the_scores_of_a_running_evaluation() {
+    let work = pairs();
+    let (mut evaluation, _pipe) = start(&work, "eval pairs --offline-scores INPUT --output out");
+    work.check("score model --input rows.jsonl --output out/scores.jsonl", 2, "another run is writing");
+    evaluation.kill().unwrap();
+    evaluation.wait().unwrap();
+}
+
+#[test]
 fn a_run_keeps_others_away_until_it_is_killed() {
     for line in [
         "select pairs INPUT --output out",

@@ -61,7 +61,8 @@ struct InputFile {
 pub(crate) fn run(command: &Command) -> Result<ExitCode> {
     match command {
         Command::Eval(args) => match &args.output {
-            Some(folder) => write_folder(folder, || eval::run(args)),
+            // `score` could name that file as its output, and would destroy the stored scores
+            Some(folder) => write_folder(folder, || write_file(&folder.join(eval::SCORES_FILE), || eval::run(args))),
             None => eval::run(args),
         },
         Command::Curate(args) => write_folder(&args.output, || curate::run(args)),

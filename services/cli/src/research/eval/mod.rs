@@ -21,6 +21,7 @@ use records::BadRows;
 use self::args::Eval;
 use self::data::BenchmarkData;
 use self::output::Evaluation;
+pub(super) use self::results::SCORES_FILE;
 use self::results::{Results, SAMPLES_ADVICE};
 use super::exit_code;
 use crate::{score, screen};

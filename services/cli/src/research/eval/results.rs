@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::research::InputFile;
 
 /// Name of the file of scores in an output folder.
-pub(super) const SCORES_FILE: &str = "scores.jsonl";
+pub(crate) const SCORES_FILE: &str = "scores.jsonl";
 
 /// The end of the error for samples, whose order says nothing.
 pub(super) const SAMPLES_ADVICE: &str = "samples without chosen and rejected: if a column says which responses are \

@@ -54,6 +54,7 @@ class Step:
     """The mean length of its reasoning, which the model does not read."""
     engines: int = 64
     """0 for four real replicas of a model that costs almost nothing."""
+    gpus_per_url: int = 1
     window: int | None = None
 
 
@@ -63,6 +64,7 @@ STEPS = {
     "score": Step("score", groups=256, tokens=10_000),
     "varied": Step("trl", spread=0.5),
     "window": Step("trl", spread=0.5, window=2),
+    "nodes": Step("trl", gpus_per_url=8),
     "small": Step("trl", groups=32),
     "short": Step("trl", groups=2048, tokens=1000),
     "drop": Step("trl", groups=512, tokens=2000, dropped_tokens=18_000),
@@ -110,12 +112,12 @@ def keep_first_layer(weights: Path) -> None:
     weights.write_bytes(len(text).to_bytes(8, "little") + text + data)
 
 
-def run_engines(listeners: list[socket.socket], model: Path) -> None:
+def run_engines(listeners: list[socket.socket], model: Path, gpus: int) -> None:
     from tokenizers import Tokenizer
 
     async def run() -> None:
         tokenizer = Tokenizer.from_file(str(model / "tokenizer.json"))
-        engines = {each: Engine(0, tokenizer, token_seconds=1 / TOKENS_PER_SECOND) for each in listeners}
+        engines = {each: Engine(0, tokenizer, gpus, 1 / TOKENS_PER_SECOND) for each in listeners}
         servers = [await asyncio.start_server(engine.serve, sock=each) for each, engine in engines.items()]
         await servers[0].serve_forever()
 
@@ -131,13 +133,13 @@ def cluster(step: Step, model: Path) -> Iterator[str]:
             yield client.url
         return
 
-    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(step.engines)]
-    engines = PROCESSES.Process(target=run_engines, args=(listeners, model), daemon=True)
+    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(step.engines // step.gpus_per_url)]
+    engines = PROCESSES.Process(target=run_engines, args=(listeners, model, step.gpus_per_url), daemon=True)
     engines.start()
     urls = [f"http://127.0.0.1:{each.getsockname()[1]}" for each in listeners]
     options = 'reasoning = "drop"' if step.dropped_tokens else ""
     with serve(write_reward(model.parent, urls, step.window, options, model), progress=False) as client:
-        while client.models()[0]["replicas_ready"] < step.engines:
+        while client.models()[0]["replicas_ready"] < len(urls):
             time.sleep(0.2)
         yield client.url
     engines.kill()

@@ -20,10 +20,11 @@ pub(super) struct Target {
     /// The shortest timeout that an answer must meet.
     timeout: f64,
     /// The time that not even the floor should exceed.
-    pub(super) longest: f64,
+    longest: f64,
 }
 
-/// Quick answers do not lower the target, because hits in the prefix cache hide how long a question takes alone.
+/// Quick answers do not lower the target, because hits in the prefix cache hide how long a question takes alone. Slow
+/// ones do not raise it further: gateways that share an engine would take each other's queue for a slow question.
 const MAX_TARGET: Duration = Duration::from_secs(4);
 /// Below the time of one long question, a target or a floor would leave most pods behind a URL without work.
 const MIN_TARGET: Duration = Duration::from_millis(1100);
@@ -36,6 +37,10 @@ const TARGETS_PER_TIMEOUT: u32 = 8;
 const QUESTIONS_PER_TARGET: f64 = 2.25;
 /// A short timeout takes that margin away, but no more: slow pods behind a URL would lack work.
 const MIN_QUESTIONS_PER_TARGET: f64 = 2.0;
+/// The time of a floor, in slow questions. One GPU then gets two of them, and several GPUs get one each.
+const QUESTIONS_PER_FLOOR: f64 = 1.25;
+/// A floor is rounded up to whole questions, so with this time it takes about as long as the largest target.
+const MIN_FLOOR_TIME: Duration = Duration::from_secs(3);
 /// Time for which the timeout of a call counts.
 const MEMORY: Duration = Duration::from_secs(60);
 /// Clients send the time that they have left, so calls with one timeout differ a little.
@@ -46,6 +51,11 @@ impl Target {
     pub(super) fn for_questions_of(self, seconds: f64) -> f64 {
         let slow = self.timeout.clamp(MIN_QUESTIONS_PER_TARGET * seconds, QUESTIONS_PER_TARGET * seconds);
         slow.clamp(self.usual, MAX_TARGET.as_secs_f64())
+    }
+
+    /// Returns the time that the floor aims at, for such questions.
+    pub(super) fn for_floor_of(self, seconds: f64) -> f64 {
+        (QUESTIONS_PER_FLOOR * seconds).max(MIN_FLOOR_TIME.as_secs_f64()).min(self.longest)
     }
 }
 

@@ -36,7 +36,7 @@ pub(super) const MIN_QUESTION_TOKENS: u64 = 128;
 /// The *floor* has two of vLLM's smallest default steps, and a question for each GPU of a node.
 const MIN_TOKENS: f64 = 4096.0;
 const FLOOR_QUESTIONS: usize = 8;
-/// Fewer remain until answers show that those meet their timeouts: one to compute, and one that is ready.
+/// Fewer remain until answers show that those are answered in time: one to compute, and one that is ready.
 const MIN_FLOOR_QUESTIONS: usize = 2;
 const MAX_GROWTH: f64 = 2.0;
 
@@ -112,9 +112,10 @@ impl Window {
 
     /// Adapts to a question with `tokens`, which has raised those at the server to `open_tokens`.
     pub(super) fn record_time(&mut self, tokens: f64, open_tokens: f64, seconds: f64, target: Target) {
-        self.floor_tokens = open_tokens * target.longest / seconds;
         self.best_seconds_per_token = self.best_seconds_per_token.min(seconds / tokens);
-        let target = target.for_questions_of(self.best_seconds_per_token * tokens);
+        let seconds_alone = self.best_seconds_per_token * tokens;
+        self.floor_tokens = open_tokens * target.for_floor_of(seconds_alone) / seconds;
+        let target = target.for_questions_of(seconds_alone);
 
         // by Little's law, the target would have been met with this window
         let ideal = open_tokens * (target / seconds).min(MAX_GROWTH);

@@ -19,7 +19,7 @@ fn groups_for(steps: u64, gpu: Gpu, shape: Shape) -> usize {
 }
 
 #[test]
-fn beside_a_busy_tenant_a_group_waits_six_seconds_or_eight_conversations_and_a_gateway_starts() {
+fn beside_a_busy_tenant_a_group_waits_six_seconds_and_a_gateway_starts() {
     for (gpu, shape) in GPUS.into_iter().flat_map(|gpu| SHAPES.map(|shape| (gpu, shape))) {
         let tokens = (shape[0] + shape[1]) as u64;
         let mut world = World::new(&[gpu], 1);
@@ -33,7 +33,7 @@ fn beside_a_busy_tenant_a_group_waits_six_seconds_or_eight_conversations_and_a_g
         }
         let start = world.time_known_answers(tokens);
         println!("{gpu:?}, {shape:?}: {worst:.1} s longer, and a start in {start:.1} s");
-        assert!(worst <= gpu.seconds(8 * tokens).max(6.0) && start < 30.0 && !world.answers.contains_key(&flood));
+        assert!(worst <= 6.0 && start < 30.0 && !world.answers.contains_key(&flood));
     }
 }
 
@@ -184,6 +184,40 @@ fn the_quick_answer_to_a_small_call_does_not_let_eight_long_conversations_in() {
     assert!(failures_of_small_calls(1, 9600, 3.0) <= 1);
 }
 
+/// Returns the longest time of short calls that arrive beside a batch of long conversations, each after a pause.
+fn longest_short_call(world: &mut World) -> f64 {
+    let mut longest: f64 = 0.0;
+    for number in 0..8 {
+        world.run_for(20.3);
+        let call = world.send_items(TenantId::new("quick"), &[vec![vec![100_000 + number; 30]]]);
+        longest = longest.max(world.wait_for(call));
+    }
+    longest
+}
+
+#[test]
+fn a_short_call_waits_six_seconds_or_two_long_conversations_and_all_pods_stay_busy() {
+    for (pods, seconds) in [1, 8].into_iter().flat_map(|pods| [1.0, 2.2, 6.0].map(|seconds| (pods, seconds))) {
+        let mut world = World::new(&[H200], pods);
+        world.send("bulk", (30.0 / seconds) as usize * pods, [0, (seconds * H200.tokens_per_second) as usize]);
+        world.run_for(20.0);
+
+        let (start, tokens_before) = (world.now, world.core.scored().tokens);
+        let longest = longest_short_call(&mut world);
+        let busy = H200.seconds(world.core.scored().tokens - tokens_before) / world.now.since(start).as_secs_f64();
+        println!("{pods} pods, {seconds} s: {longest:.1} s, {busy:.2} busy");
+        assert!(longest <= (2.1 * seconds).max(6.0) && busy >= 0.9 * pods as f64);
+    }
+}
+
+#[test]
+fn the_queue_of_another_gateway_does_not_pass_for_slow_questions() {
+    let mut world = World::new(&[H200], 1);
+    world.queue_foreign_calls(48, 1000);
+    world.send("bulk", 600, [0, 1000]);
+    assert!(longest_short_call(&mut world) <= 6.0);
+}
+
 #[test]
 fn slow_pods_leave_room_for_small_calls() {
     assert!(failures_of_small_calls(8, 18_000, 3.0) <= 1);
@@ -266,7 +300,7 @@ fn a_timeout_counts_while_calls_have_nearly_the_same_one() {
     for second in 0..200 {
         let now = Time::new(Duration::from_secs(second));
         timeouts.record_call(Duration::from_secs(if second < 100 { 9 } else { 12 }), now);
-        assert_eq!(timeouts.target(now).longest.round(), if second < 159 { 3.0 } else { 4.0 }, "{second} s");
+        assert_eq!(timeouts.target(now).for_floor_of(10.0).round(), if second < 159 { 3.0 } else { 4.0 }, "{second} s");
     }
 }
 
@@ -283,7 +317,7 @@ fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     assert_eq!(floor(&window), 2);
 
     // several GPUs take as long for all
-    for _ in 0..4 {
+    for _ in 0..5 {
         window.record_time(4000.0, 4000.0 * floor(&window) as f64, 3.0, target);
     }
     assert_eq!(floor(&window), 8);

@@ -18,7 +18,7 @@ const REMARK_DURATION: Duration = Duration::from_secs(60);
 /// Number of reports in a row, a second apart, after which a window at its floor gets a warning.
 const MAX_REPORTS_AT_FLOOR: u64 = 15;
 const FLOOR_WARNING: &str = "answers slowly, so its window of questions stays at the smallest size: if it has other \
-                             clients or idle GPUs, set engine.window, for example to 256";
+                             clients or idle GPUs, choose a larger one with engine.window";
 
 /// One URL.
 pub(super) struct Url {

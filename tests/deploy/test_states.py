@@ -309,11 +309,12 @@ def stopped_key(cluster: Cluster) -> Iterator[str]:
     until(lambda: all(cluster.assay("status", gateway=each, key=key).returncode == 0 for each in cluster.gateways))
     look_at_healthy(cluster)
 
-    assert "get no more scores: pinned;" in cluster.run("models", "load", cluster.fit("new", chosen=0), "--promote")
+    assert "no more scores" not in cluster.run("models", "load", cluster.fit("new", chosen=0), "--promote")
+    cluster.run("models", "unload", "1")
     assert "pinned" not in cluster.assay("status", key=cluster.team_key).stdout
     cluster.until_ready()
     yield "wrong"
-    assert "other weights" not in cluster.run("models", "rollback")
+    assert "other weights" not in cluster.run("models", "load", "--generation=1", "--promote")
     yield "mended"
 
 

@@ -432,7 +432,16 @@ impl Serving {
         Some(Version { generation: version.generation, fingerprint: Arc::clone(fingerprint) })
     }
 
-    /// Returns the same for a loaded generation.
+    /// Returns the state with the weights of a generation in place of the served ones, if that generation is loaded.
+    pub fn with_generation(self, generation: Option<u64>) -> Self {
+        let Some((&generation, fingerprints)) = generation.and_then(|number| self.loaded.get_key_value(&number)) else {
+            return self;
+        };
+        let version = Version { generation, fingerprint: Arc::clone(&fingerprints.model) };
+        Self { version: Some(version), fingerprints: Some(Arc::clone(fingerprints)), ..self }
+    }
+
+    /// Returns the result of [`Self::version_of`] for a loaded generation.
     pub fn loaded_version_of(&self, generation: u64, adapter: &str) -> Option<Version> {
         Some(Version { generation, fingerprint: Arc::clone(self.loaded.get(&generation)?.get(adapter)?) })
     }

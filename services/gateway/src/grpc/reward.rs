@@ -59,7 +59,8 @@ impl RewardService for RewardHandler {
             vec![self.model_after_promotion(&request)?]
         } else {
             let rewards = self.scoring.rewards.values();
-            rewards.map(|model| convert::model(model, self.scoring.is_default(model), None)).collect()
+            let pinned = |model| self.scoring.pinned_version(request.metadata().as_ref(), model);
+            rewards.map(|model| convert::model(model, self.scoring.is_default(model), pinned(model))).collect()
         };
         let waits = self.scoring.waits_for(request.metadata().as_ref());
         CallCounter::new("ListModels").finish(tonic::Code::Ok);

@@ -72,6 +72,9 @@ impl ScoringService {
             backend.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
+        let pinned_options = self.pinned_options(caller, options);
+        let options = pinned_options.as_deref().unwrap_or(options);
+
         let request = &*caller.request_id;
         tracing::debug!(
             request,
@@ -101,7 +104,7 @@ impl ScoringService {
     ) -> Result<CallAnswers, Problem> {
         let reward = &options.reward;
         self.check_call(caller, options, &inputs)?;
-        self.check_reward_pin(caller, reward, None)?;
+        self.check_reward_pin(caller, options, None)?;
         let _memory =
             self.reserve_answers(&self.patient_caller(caller, reward.models()), options, &inputs, lane).await?;
 
@@ -118,7 +121,7 @@ impl ScoringService {
         if caller.is_disconnected() {
             return Err(Problem::deadline());
         }
-        self.check_reward_pin(caller, reward, raw.weights.as_deref())?;
+        self.check_reward_pin(caller, options, raw.weights.as_deref())?;
         let discarded = substitute(options, &prepared, &mut raw);
 
         // statistics and metrics get the raw scores
@@ -138,7 +141,7 @@ impl ScoringService {
         let generation =
             answers.iter().flatten().find_map(|answer| Some(answer.result.as_ref().ok()?.stamp.generation));
         warnings.extend(self.runs.alarms.of_call(&run, generation));
-        Ok(CallAnswers { answers, weights, times, warnings })
+        Ok(CallAnswers { answers, weights: weights.or_else(|| options.pinned_weights()), times, warnings })
     }
 
     /// Scores with the models of all parts at the same time.
@@ -223,7 +226,7 @@ impl ScoringService {
         let mut retries = 0;
         loop {
             let (draft, times) = self.score_once(caller, options, inputs, lane).await?;
-            if retries == MAX_VERSION_RETRIES || !draft.has_several_versions(options.model.served_version().as_ref()) {
+            if retries == MAX_VERSION_RETRIES || !draft.has_several_versions(options.served_version().as_ref()) {
                 return Ok((draft, times));
             }
             retries += 1;
@@ -251,7 +254,7 @@ impl ScoringService {
             authenticated.key.check_manages(&model.backend.name)?;
         }
 
-        let serving = model.backend.runner.serving();
+        let serving = options.serving();
         let version = model.checked_version(&serving)?;
         let weights = version.as_ref().map(|version| ServedWeights::new(version, &serving));
         self.accounts.authorize(caller.key.as_ref(), model.charged_name(), weights)?;
@@ -300,7 +303,7 @@ impl ScoringService {
         // there is another round if another call gives up a conversation that this one has waited for
         let mut times = StageTimes { until_admitted: caller.received.elapsed(), ..StageTimes::default() };
         while !draft.work.is_empty() {
-            let (uncached, awaited) = draft.fill_from_cache(&self.cache, caller, model.served_version().as_ref());
+            let (uncached, awaited) = draft.fill_from_cache(&self.cache, caller, options.served_version().as_ref());
 
             if !uncached.is_empty() {
                 let (items, places): (Vec<_>, Vec<_>) =
@@ -364,7 +367,7 @@ impl ScoringService {
             // the current span where spans are exported, otherwise the caller's
             traceparent: trace::current().map_or_else(|| caller.traceparent.clone(), Arc::from),
             adapter: Arc::clone(&options.model.adapter),
-            generation: options.generation,
+            generation: options.generation.or(options.pinned_generation),
             items,
         };
 

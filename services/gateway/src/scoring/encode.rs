@@ -43,9 +43,14 @@ impl ScoringService {
         inputs: Arc<[ScoreInput]>,
         lane: LaneId,
     ) -> Result<Draft, Problem> {
-        // the cache has only scores of the version that is served
+        // the cache has only scores of the version that is served, and of those that pins select
         let uses_cache = self.cache.is_enabled() && options.generation.is_none();
-        let cache_tenant = if uses_cache { Some(caller.tenant.clone()) } else { None };
+        let cache_tenant = match options.pinned_generation {
+            _ if !uses_cache => None,
+            // a call must not wait for the same conversation in a call with other weights
+            Some(generation) => Some(TenantId::new(&format!("{} · {generation}", caller.tenant.as_str()))),
+            None => Some(caller.tenant.clone()),
+        };
         let encoder = InputEncoder { options: options.clone(), cache_tenant, queue_tokens: AtomicU64::new(0) };
 
         let mut draft = Draft::new(options.replica_kind());

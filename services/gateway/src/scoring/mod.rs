@@ -56,6 +56,7 @@ mod model;
 mod model_options;
 mod named_reward;
 mod options;
+mod pinned_generation;
 mod readout;
 mod refused_rollouts;
 mod renewed_call;
@@ -266,6 +267,11 @@ impl ScoringService {
             ));
         };
         Ok(WeightsTarget { backend, reward })
+    }
+
+    /// Returns the reward of which this one is a part, or else the same one.
+    fn whole_of<'a>(&'a self, reward: &'a NamedReward) -> &'a NamedReward {
+        reward.whole.as_ref().and_then(|name| self.rewards.get(name)).map_or(reward, |whole| whole)
     }
 
     /// Returns true for the reward that answers the calls that name none.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dispatch::TenantId;
+use dispatch::{Serving, TenantId, Version};
 use prompt::{Normalization, Steps};
 use proto::v1::{ProblemCode, ReplicaKind};
 use protocol::ReadoutKind;
@@ -29,6 +29,8 @@ pub(super) struct ModelOptions {
     pub(super) steps: Steps,
     /// The generation to score with, whether or not it is served.
     pub(super) generation: Option<u64>,
+    /// The generation that the pin of the caller's key selects in place of the served one. The call stays in its run.
+    pub(super) pinned_generation: Option<u64>,
     /// True if a call for tokens also wants the text of each.
     pub(super) wants_token_texts: bool,
     /// True if a fallback reward may depend on who has made a conversation too long. Finding out takes time.
@@ -64,6 +66,7 @@ impl ModelOptions {
             normalization: if options.normalize == Some(true) { Some(normalization(model, kind)?) } else { None },
             steps: if kind == ReadoutKind::Features { Steps::None } else { model.encoder.pooling().steps() },
             generation: None,
+            pinned_generation: None,
             wants_token_texts: false,
             finds_cause_of_length: false,
         })
@@ -102,6 +105,16 @@ impl ModelOptions {
         self.encoding.max_length.is_none() && self.model.max_accepted_length() < self.model.lengths.max
     }
 
+    /// Returns the state of the model, with the weights that the caller's key gets.
+    pub(super) fn serving(&self) -> Serving {
+        self.model.backend.runner.serving().with_generation(self.pinned_generation)
+    }
+
+    /// Returns the version of those weights.
+    pub(super) fn served_version(&self) -> Option<Version> {
+        self.serving().version_of(&self.model.adapter)
+    }
+
     /// Returns the scorer of this call. Features and labels come straight from the head of any model.
     pub(super) fn scorer(&self) -> &Scorer {
         if self.kind == ReadoutKind::Score { &self.model.scorer } else { &Scorer::Head }
@@ -124,7 +137,9 @@ impl ModelOptions {
     /// Returns true if a comparison of versions may sample the call: it gets scores of the served weights, without an
     /// adapter.
     pub(super) fn is_sampled(&self) -> bool {
-        self.replica_kind() == ReadoutKind::Score && self.generation.is_none() && self.model.adapter.is_empty()
+        self.replica_kind() == ReadoutKind::Score
+            && self.generation.or(self.pinned_generation).is_none()
+            && self.model.adapter.is_empty()
     }
 
     /// Adds scores after each `token`, or after these numbers of tokens. If both are empty, only models that score

@@ -6,6 +6,7 @@ use conversation::{ItemErrorKind, MessageOptions, Truncate};
 use dispatch::Version;
 use judge::Criterion;
 use prompt::Steps;
+use proto::v1::ReplicaKind;
 use protocol::ReadoutKind;
 use reward::{MissingReward, RequestOptions, RewardOptions};
 
@@ -102,6 +103,19 @@ impl CallOptions {
     /// Returns true if the call names a generation, whether or not that is served.
     pub(super) fn has_generation(&self) -> bool {
         self.models.iter().any(|model| model.generation.is_some())
+    }
+
+    /// Lets the models that have generations score with this one.
+    pub(super) fn with_pinned_generation(mut self, generation: u64) -> Self {
+        for options in self.models.iter_mut().filter(|options| options.model.backend.kind != ReplicaKind::Engine) {
+            options.pinned_generation = Some(generation);
+        }
+        self
+    }
+
+    /// Returns the weights of each model, if the pin of the caller's key selects another generation than the served one.
+    pub(super) fn pinned_weights(&self) -> Option<Vec<Version>> {
+        self.reward.loaded_weights(self.models.iter().find_map(|model| model.pinned_generation)?)
     }
 
     /// Returns the options that also suit another model.

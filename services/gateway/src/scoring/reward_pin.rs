@@ -6,6 +6,7 @@ use proto::v1::ProblemCode;
 use super::ScoringService;
 use super::caller::Caller;
 use super::named_reward::NamedReward;
+use super::options::CallOptions;
 use crate::problem::Problem;
 
 /// The result of comparing a pinned digest with a served reward.
@@ -33,13 +34,17 @@ impl ScoringService {
     pub(super) fn check_reward_pin(
         &self,
         caller: &Caller,
-        reward: &NamedReward,
+        options: &CallOptions,
         scored_with: Option<&[Version]>,
     ) -> Result<(), Problem> {
         let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key) else { return Ok(()) };
         let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
+        if options.pinned_weights().is_some_and(|pinned| scored_with.is_none_or(|weights| weights == pinned)) {
+            return Ok(());
+        }
 
-        let whole = reward.whole.as_ref().and_then(|name| self.rewards.get(name)).map_or(reward, |whole| whole);
+        let reward = &options.reward;
+        let whole = self.whole_of(reward);
         let problem = match DigestMatch::new(pinned.as_str(), reward, whole) {
             _ if scored_with.is_some() && scored_with != reward.served_weights().as_deref() => {
                 "the scores are of other weights than the served ones".to_owned()

@@ -1,16 +1,17 @@
-//! Finds the pinned keys that get no scores with the weights and the rewards that are served now.
+//! Finds the pinned keys that get no scores with the weights that are loaded and the rewards that are served now.
 //!
 //! A pin does not name its model, and a gateway may serve several:
 //!
 //! | key | is stopped if |
 //! |---|---|
-//! | pinned to a generation, and has scored with a model | that model has other weights now |
+//! | pinned to a generation, and has scored with a model | that model no longer has those weights |
 //! | any other | its pin fits no reward that it may use |
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::named_reward::NamedReward;
+use super::pinned_generation::AppliedPin;
 use super::reward_pin::DigestMatch;
 use crate::tenants::{Accounts, ApiKey, ServedWeights};
 
@@ -53,6 +54,10 @@ pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) ->
 }
 
 fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward, whole: &NamedReward) -> PinFit {
+    if (AppliedPin { accounts, key, reward, whole }).other_generation().is_some() {
+        return PinFit::Fits;
+    }
+
     let mut fit = PinFit::Fits;
     if let Some(pinned) = &key.policy.reward_digest
         && let DigestMatch::Other(_) = DigestMatch::new(pinned.as_str(), reward, whole)

@@ -116,11 +116,7 @@ impl KeySet {
 
     /// Iterates over the keys that have a pin, and have not expired.
     pub(super) fn pinned_keys(&self, now: Moment) -> impl Iterator<Item = &Arc<ApiKey>> {
-        self.keys.values().filter(move |key| {
-            let KeyPolicy { generation, fingerprint, reward_digest, expires, .. } = &key.policy;
-            let has_pin = generation.is_some() || fingerprint.is_some() || reward_digest.is_some();
-            has_pin && expires.is_none_or(|expires| now < expires)
-        })
+        self.keys.values().filter(move |key| key.is_pinned() && key.policy.expires.is_none_or(|expires| now < expires))
     }
 
     /// Returns true if a tenant has a key.
@@ -208,6 +204,11 @@ impl AuthenticatedKey {
 // === impl ApiKey ===
 
 impl ApiKey {
+    pub(crate) fn is_pinned(&self) -> bool {
+        let KeyPolicy { generation, fingerprint, reward_digest, .. } = &self.policy;
+        generation.is_some() || fingerprint.is_some() || reward_digest.is_some()
+    }
+
     /// Rejects a model that the key may not use.
     pub(crate) fn check_model(&self, model: &str) -> Result<(), Problem> {
         if self.policy.models.as_ref().is_none_or(|models| models.contains(model)) {

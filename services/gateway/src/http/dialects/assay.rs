@@ -14,6 +14,7 @@ use std::mem;
 use std::sync::Arc;
 
 use conversation::{Conversations, JsonRow, PolicyFormat, RowReader, split_columns, split_elements};
+use dispatch::Version;
 use judge::{Question, Verdict};
 use prompt::Bos;
 use proto::v1::{Status, Warning};
@@ -29,7 +30,10 @@ use serde_json::{Map, Value, json};
 use crate::exchange::{ClientProfile, DialectRequest, score_headers};
 use crate::http::Route;
 use crate::problem::Problem;
-use crate::scoring::{Answer, CallAnswers, CallOptions, KeptCritique, ModelListing, ScoreInput, TokenizedText};
+use crate::scoring::{
+    Answer, CallAnswers, CallOptions, KeptCritique, ModelListing, NamedReward, ScoreInput, TokenizedText,
+};
+use crate::tenants::Account;
 
 pub(in crate::http) const ROUTES: &[Route] = &[
     Route::post("/v1/score", &CLIENTS, |request| Box::pin(score(request))),
@@ -406,26 +410,31 @@ fn row_results<T, R>(items: Vec<Vec<T>>, convert: fn(usize, T) -> R) -> Vec<RowR
 
 fn models(request: &DialectRequest) -> Response {
     let scoring = &request.state.scoring;
-    let tenant = scoring.accounts.identify(&request.headers).ok().map(|account| account.tenant);
-    let models = scoring.rewards.values().map(|model| ListedModel {
-        listing: model.listing(),
-        policy_format: model.defaults.messages.reading().format,
-        prefills: model
-            .defaults
-            .messages
-            .reading()
-            .format
-            .policy()
-            .into_iter()
-            .flat_map(|policy| policy.prompt.prefills())
-            .collect(),
-        options: model.definition.kind.has_file().then(|| model.definition.options.clone()),
-        is_default: scoring.is_default(model),
-        reward: model.identity(),
-        seconds_since_score: tenant.as_ref().and_then(|tenant| model.seconds_since_score(tenant)),
-    });
+    let account = scoring.accounts.identify(&request.headers).ok();
+    let models = scoring.rewards.values().map(|model| listed_model(request, account.as_ref(), model));
     let waits = scoring.waits_for(&request.headers);
     Json(Models { models: models.collect(), largest_message: scoring.max_message_bytes, waits }).into_response()
+}
+
+/// Describes a model as the caller gets it.
+fn listed_model(request: &DialectRequest, account: Option<&Account>, model: &NamedReward) -> ListedModel {
+    let scoring = &request.state.scoring;
+    let (listing, reward) = match scoring.pinned_version(&request.headers, model) {
+        Some((Version { generation, fingerprint }, identity)) => {
+            (ModelListing { generation, fingerprint: fingerprint.to_string(), ..model.listing() }, Some(identity))
+        }
+        None => (model.listing(), model.identity()),
+    };
+    let policy_format = model.defaults.messages.reading().format;
+    ListedModel {
+        listing,
+        policy_format,
+        prefills: policy_format.policy().into_iter().flat_map(|policy| policy.prompt.prefills()).collect(),
+        options: model.definition.kind.has_file().then(|| model.definition.options.clone()),
+        is_default: scoring.is_default(model),
+        reward,
+        seconds_since_score: account.and_then(|account| model.seconds_since_score(&account.tenant)),
+    }
 }
 
 /// Merges the options of the body with those of the URL.

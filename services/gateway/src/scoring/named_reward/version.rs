@@ -23,6 +23,12 @@ impl NamedReward {
 
     /// Returns the version and the identity that it would have after the promotion of a loaded generation.
     pub(crate) fn after_promotion(&self, generation: u64) -> Option<(Version, RewardIdentity)> {
+        let weights = self.loaded_weights(generation)?;
+        Some((self.version_with(&weights), self.identity_with(&weights)))
+    }
+
+    /// Returns the weights of each of its models after such a promotion.
+    pub(in crate::scoring) fn loaded_weights(&self, generation: u64) -> Option<Vec<Version>> {
         let main = self.main_backend()?;
         let mut weights = Vec::new();
         for model in self.models() {
@@ -33,7 +39,7 @@ impl NamedReward {
                 model.served_version()?
             });
         }
-        Some((self.version_with(&weights), self.identity_with(&weights)))
+        Some(weights)
     }
 
     /// Returns the version that its results have now.

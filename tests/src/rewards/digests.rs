@@ -65,7 +65,7 @@ fn every_result_has_the_digest_that_inspect_shows() {
 }
 
 #[test]
-fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
+fn a_pinned_key_gets_only_its_reward_and_its_parts_while_they_are_loaded() {
     let work = workdir();
     work.write("mix.toml", PARTS);
     work.write("edited.toml", &PARTS.replace("weight = 2", "weight = 3"));
@@ -91,6 +91,10 @@ fn a_pinned_key_gets_only_its_reward_and_its_parts_until_a_promotion() {
 
     let retrained = ModelFolder::copy_golden("qwen2").flip_unsampled_bit();
     work.run(&format!("models load {} --promote {endpoint}", retrained.path_str()));
+    assert_eq!(["mix", "mix.a", "edited"].map(is_refused), [false, false, true]);
+    assert!(!warns_of_part_key());
+
+    work.run(&format!("models unload 1 --force {endpoint}"));
     assert_eq!(["mix", "mix.a"].map(is_refused), [true, true]);
     assert!(warns_of_part_key());
 

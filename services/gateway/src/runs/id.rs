@@ -43,7 +43,7 @@ impl RunId {
         v1::Usage { tenant: self.tenant, model: self.model, run_name, ..v1::Usage::default() }
     }
 
-    pub(super) fn name(&self) -> Option<&str> {
+    pub(crate) fn name(&self) -> Option<&str> {
         self.name.as_ref().map(RunName::as_str)
     }
 

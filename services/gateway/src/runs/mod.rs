@@ -40,7 +40,7 @@ use self::sharing::RunSharing;
 use self::statistics::ScoreStatistics;
 pub(crate) use self::statistics::{
     BoundSums, CallScores, CheckSums, NamedMeans, Outline, RunFigures, ScoredResponse, ServedGenerations,
-    ServedRewards, SingleResponse, VerdictSummary,
+    ServedRewards, SingleResponse, UsedPin, VerdictSummary,
 };
 use crate::metrics::Owner;
 use crate::tenants::{Accounts, OTHER_TENANTS};

@@ -17,7 +17,7 @@ use super::reservation::answer_bytes;
 use super::sample_row::{CheckScores, SampleRow};
 use crate::metrics::{self, Owner};
 use crate::runs::{
-    BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunId, RunWatch, SingleResponse, VerdictSummary,
+    BoundSums, CallScores, CheckSums, GroupOffer, NamedMeans, RunId, RunWatch, SingleResponse, UsedPin, VerdictSummary,
 };
 
 /// A call with one answer for each conversation.
@@ -100,8 +100,18 @@ impl AnsweredCall<'_> {
             checks,
             generation: self.generation(self.answers()),
             is_pinned: self.options.has_generation(),
+            key_pin: self.key_pin(),
             received: self.caller.received,
         }
+    }
+
+    fn key_pin(&self) -> Option<UsedPin> {
+        let key = &self.caller.key.as_ref()?.key;
+        if !key.is_pinned() {
+            return None;
+        }
+        let generations = self.raw.weights.iter().flatten().map(|version| version.generation).collect();
+        Some(UsedPin { key: key.id.to_string(), generations })
     }
 
     /// Returns the score of each part, for each response that has a reward.

@@ -57,7 +57,12 @@ impl Versions {
         if reward.definition.kind == RewardKind::Part {
             effects.insert(reward.name.clone(), own);
         }
+        let changes = |other: &NamedReward| {
+            let keeps_adapter = effects.get(&other.name) == Some(&RewardEffect::OwnAdapter);
+            !is_same && !keeps_adapter && !adapters_of(other, &backend).is_empty()
+        };
         Ok(v1::ListVersionsResponse {
+            changed_runs: self.changed_runs(account, changes),
             scored_as: if own == RewardEffect::OwnAdapter { &backend.name } else { &reward.name }.clone(),
             effects: effects.into_iter().map(|(name, effect)| (name, effect.into())).collect(),
             ..listing

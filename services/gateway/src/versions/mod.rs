@@ -8,6 +8,7 @@ mod differences;
 mod effects;
 mod gateways;
 mod replacing;
+mod running;
 mod sleeping;
 
 use std::collections::BTreeSet;
@@ -85,6 +86,7 @@ impl Versions {
 
         Ok(v1::ListVersionsResponse {
             stopped_keys: self.stopped_keys(&model),
+            pinned_keys: self.pinned_keys(&model),
             is_volatile: !self.registry.is_durable(),
             edited_generations: Vec::from_iter(BTreeSet::from_iter(edited)),
             versions: Some(describe_versions(&record, &observe(&model).await)),
@@ -100,6 +102,7 @@ impl Versions {
     ) -> Result<v1::ChangeVersionsResponse, Problem> {
         let (account, model) = self.authorize_change(headers, &request)?;
         let action = request.action();
+        let is_forced = request.force;
         if action == VersionAction::Load && !request.adapter.is_empty() {
             self.check_adapter_reaches(&request.model)?;
         }
@@ -118,6 +121,9 @@ impl Versions {
             if record == before {
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
                 return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: true });
+            }
+            if !is_forced {
+                self.check_keeps_pins(&model, action, &record, generation)?;
             }
 
             let entry = ModelChange {

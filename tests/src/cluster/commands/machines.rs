@@ -85,9 +85,18 @@ impl Machines {
 
     /// Starts a gateway, and waits until it listens.
     pub(super) fn add_gateway(&mut self, etcd: &[String], lease: Duration) {
-        let settings = format!("[limits]\nscore_cache = \"0B\"\n{}", registry_settings(etcd, lease));
-        let gateway = MachineProcess::start("gateway", &format!("gateway --max-length {STEP_TOKENS}"), &settings);
-        until("the gateway listens", || TcpStream::connect(&gateway.address).is_ok());
+        self.start_gateway("", &format!("[limits]\nscore_cache = \"0B\"\n{}", registry_settings(etcd, lease)));
+    }
+
+    /// Starts a gateway with these flags, and with the cache of scores.
+    pub(super) fn add_gateway_with(&mut self, etcd: &[String], lease: Duration, flags: &str) {
+        self.start_gateway(flags, &registry_settings(etcd, lease));
+    }
+
+    fn start_gateway(&mut self, flags: &str, settings: &str) {
+        let command = format!("gateway --max-length {STEP_TOKENS} {flags}");
+        let gateway = MachineProcess::start("gateway", command.trim_end(), settings);
+        gateway.until_listens();
         self.gateways.push(gateway);
     }
 
@@ -154,6 +163,10 @@ impl MachineProcess {
 
     pub(super) fn add_weights(&self, name: &str) {
         std::fs::rename(doubled_checkpoint().keep(), self.folder.path().join(name)).unwrap();
+    }
+
+    pub(super) fn until_listens(&self) {
+        until("the process listens", || TcpStream::connect(&self.address).is_ok());
     }
 
     pub(super) fn remove_weights(&self, name: &str) {

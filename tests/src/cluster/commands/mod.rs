@@ -2,6 +2,7 @@
 //! one version; and that the right processes are ready meanwhile.
 
 mod machines;
+mod pins;
 mod troubles;
 
 use std::time::Duration;

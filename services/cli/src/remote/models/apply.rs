@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::args::{WaitArgs, WeightsArgs};
 use super::client::{Incurable, ModelClient, has_failed};
-use super::effects::with_report;
+use super::effects::{note, with_report};
 use super::{content, replace};
 use crate::args::EndpointArgs;
 
@@ -110,13 +110,19 @@ async fn apply(client: &mut ModelClient, desired: &DesiredWeights, replaces: boo
     Ok(format!("generation {generation} is served now{kept}"))
 }
 
-/// Unloads the `earlier` versions, except the served one and that for a rollback. Returns the generation of the latter.
+/// Unloads the `earlier` versions, except the served one, those that pinned keys use, and the one for a rollback.
+/// Returns the generation of the last.
 async fn unload_others(client: &ModelClient, earlier: &ModelVersions) -> Result<u64> {
-    let ModelVersions { promoted, previous, .. } = client.versions().await?;
+    let listing = client.listing().await?;
+    let ModelVersions { promoted, previous, .. } = listing.versions.unwrap_or_default();
     let is_needless =
         |version: &&ModelVersion| !version.is_unloading && ![promoted, previous].contains(&version.generation);
-    for version in earlier.versions.iter().filter(is_needless) {
-        client.unload(version.generation).await?;
+    for &ModelVersion { generation, .. } in earlier.versions.iter().filter(is_needless) {
+        if listing.pinned_keys.iter().any(|key| key.generation == generation) {
+            note(&format!("generation {generation} is kept for its pinned keys: unload it when their runs have ended"));
+        } else {
+            client.unload(generation).await?;
+        }
     }
     Ok(previous)
 }

@@ -51,6 +51,9 @@ pub(crate) enum ModelsCommand {
         /// new one. If a replica cannot load it, all roll back.
         #[arg(long)]
         replace: bool,
+        /// Replace the served version even if a pinned API key has had its scores in the last ten minutes
+        #[arg(long, requires = "replace")]
+        force: bool,
         #[command(flatten)]
         expect: ExpectArgs,
         #[command(flatten)]
@@ -111,6 +114,9 @@ pub(crate) enum ModelsCommand {
         target: ServedModel,
         /// Generation of the version
         generation: u64,
+        /// Unload it even if a pinned API key has had its scores in the last ten minutes
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         wait: WaitArgs,
     },
@@ -139,7 +145,7 @@ pub(crate) enum ModelsCommand {
     ///
     /// The exit status is 3 if a retry cannot help: the file, the key or the weights are wrong.
     /// It is 2 if a retry may help: a gateway, etcd or the replicas are down, the model sleeps, the
-    /// time is over, or someone else has promoted meanwhile.
+    /// time is over, someone else has promoted meanwhile, or --replace would stop a pinned API key.
     ///
     /// An empty table stands for the weights of the replicas' settings.
     #[command(verbatim_doc_comment)]

@@ -26,6 +26,8 @@ pub(super) struct ModelClient {
     pub(super) model: String,
     /// The generation that must be served for a load, a promotion or a rollback; 0 for any.
     pub(super) expected: u64,
+    /// True to remove a generation that pinned keys use.
+    force: bool,
     endpoints: Vec<Endpoint>,
     /// The gateway that has answered last.
     gateway: RefCell<GatewayConnection>,
@@ -84,6 +86,7 @@ impl ModelClient {
                     return Ok(Self {
                         model: model.to_owned(),
                         expected: 0,
+                        force: false,
                         endpoints,
                         gateway: RefCell::new(gateway),
                         started: Instant::now(),
@@ -104,6 +107,11 @@ impl ModelClient {
     /// Sets the generation that must be served.
     pub(super) fn expecting(self, expect: ExpectArgs) -> Self {
         Self { expected: expect.expect.map_or(0, NonZeroU64::get), ..self }
+    }
+
+    /// Lets changes remove a generation that pinned keys use, if `force` is true.
+    pub(super) fn forcing(self, force: bool) -> Self {
+        Self { force, ..self }
     }
 
     /// Returns the versions before a change; None if the gateway refuses the caller. The change must be sent even then,
@@ -170,7 +178,13 @@ impl ModelClient {
 
         // what a command has loaded is unloaded again whatever is served
         let expect = if action == VersionAction::Unload { 0 } else { self.expected };
-        let request = ChangeVersionsRequest { model: self.model.clone(), action: action.into(), expect, ..request };
+        let request = ChangeVersionsRequest {
+            model: self.model.clone(),
+            action: action.into(),
+            expect,
+            force: self.force,
+            ..request
+        };
 
         let changed = timeout(CHANGE_TIMEOUT, self.gateway().change_versions(request)).await;
         let silence = || Status::unavailable("it does not answer: `assay models list` shows if the change was made");

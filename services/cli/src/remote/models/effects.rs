@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use anyhow::{Result, ensure};
-use proto::v1::{ListVersionsRequest, ListVersionsResponse, ModelVersions, RewardEffect};
+use proto::v1::{ListVersionsRequest, ListVersionsResponse, ModelVersions, PinnedKey, RewardEffect};
 
 use super::args::ServedModel;
 use super::client::{ModelClient, find_version};
@@ -31,12 +31,28 @@ pub(super) async fn with_report<T>(client: &ModelClient, change: impl Future<Out
     if let (Ok(before), Ok(after)) = (before, client.listing().await) {
         let [baseline, generation] =
             [&before, &after].map(|listing| listing.versions.as_ref().map_or(0, served_generation));
-        report(client, baseline, generation).await;
+        let effects = report(client, baseline, generation).await;
         if baseline != generation {
+            report_runs(&effects.unwrap_or_default().changed_runs, &after, generation);
             warn_of_consequences(&before, &after, generation);
         }
     }
     Ok(result)
+}
+
+/// Names the running trainings that get other rewards from now on, and the pinned keys that do not.
+fn report_runs(changed_runs: &[String], after: &ListVersionsResponse, served: u64) {
+    if !changed_runs.is_empty() {
+        tracing::warn!(
+            "these runs have had scores in the last ten minutes without a pinned key, and get other rewards now: {}",
+            visible(&changed_runs.join("; "))
+        );
+    }
+    for PinnedKey { id, generation } in &after.pinned_keys {
+        if *generation != served && !after.stopped_keys.contains(id) {
+            note(&format!("the pinned key {id} stays with generation {generation}"));
+        }
+    }
 }
 
 /// Warns of what the operator may not expect of a generation that is served now.

@@ -36,8 +36,8 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
     let connect = async |target: &ServedModel| ModelClient::connect(&target.gateways, &target.model).await;
     let text = match command {
         ModelsCommand::List { target, json } => list(connect(target).await?, *json).await?,
-        ModelsCommand::Load { target, weights, promote, replace, expect, wait } => {
-            let client = connect(target).await?.with_wait(*wait).expecting(*expect);
+        ModelsCommand::Load { target, weights, promote, replace, force, expect, wait } => {
+            let client = connect(target).await?.with_wait(*wait).expecting(*expect).forcing(*force);
             client.check_may_load().await?;
             let weights = &content::with_base(&client, weights.clone()).await?;
             if *replace {
@@ -66,8 +66,8 @@ async fn run_command(command: &ModelsCommand) -> Result<ExitCode> {
             let state = if changed.is_unchanged { "already served, and nothing has changed" } else { "served again" };
             format!("generation {} is {state}\n", changed.generation)
         }
-        ModelsCommand::Unload { target, generation, wait } => {
-            connect(target).await?.with_wait(*wait).unload(*generation).await?;
+        ModelsCommand::Unload { target, generation, force, wait } => {
+            connect(target).await?.with_wait(*wait).forcing(*force).unload(*generation).await?;
             format!("generation {generation} is unloaded\n")
         }
         ModelsCommand::Sleep { target, wait } => {

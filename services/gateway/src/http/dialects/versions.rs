@@ -83,6 +83,8 @@ pub(in crate::http) struct ChangeBody {
     digest: String,
     /// Refuses the change unless this generation is served.
     expect: u64,
+    /// Unloads or replaces a generation even if a pinned API key has had its scores in the last ten minutes.
+    force: bool,
 }
 
 /// A comparison of a version with the one that is served.
@@ -108,10 +110,19 @@ async fn list(request: DialectRequest) -> Result<Response, Problem> {
 }
 
 async fn change(request: DialectRequest, action: VersionAction) -> Result<Response, Problem> {
-    let ChangeBody { model, generation, source, adapter, replace, digest, expect } =
+    let ChangeBody { model, generation, source, adapter, replace, digest, expect, force } =
         if request.body.is_empty() { ChangeBody::default() } else { request.parse_body()? };
-    let change =
-        ChangeVersionsRequest { model, action: action.into(), generation, source, adapter, replace, digest, expect };
+    let change = ChangeVersionsRequest {
+        model,
+        action: action.into(),
+        generation,
+        source,
+        adapter,
+        replace,
+        digest,
+        expect,
+        force,
+    };
 
     let changed = request.state.versions.change(&request.headers, change).await?;
     Ok(Json(changed.versions).into_response())

@@ -19,6 +19,7 @@ fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> Run
         checks: Vec::new(),
         generation: 1,
         is_pinned: false,
+        key_pin: None,
         received: Instant::now(),
     };
     let owner = crate::metrics::Owner { model: run.model.clone(), tenant: run.tenant.clone() };

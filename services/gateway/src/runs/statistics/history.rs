@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::CallScores;
+use super::callers::RunCaller;
 use super::curve::{MAX_POINTS, RunCurve, RunPoint};
 use super::stored::{ShareHead, TAIL_POINTS, encode};
 use super::totals::RunTotals;
@@ -79,6 +80,9 @@ impl ScoreHistory {
             return self
                 .append(&RunPoint { generation: self.totals.generation.unwrap_or(generation), ..point.clone() });
         }
+
+        self.totals.callers.retain(|caller| caller.pin != call.key_pin && caller.is_recent(now));
+        self.totals.callers.push(RunCaller { pin: call.key_pin.clone(), scored_at: now });
 
         if self.totals.generation != Some(generation) {
             // a call that began before a promotion and ends after it is no rollback

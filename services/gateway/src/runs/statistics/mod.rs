@@ -21,6 +21,7 @@
 //! | `view` | the whole run |
 
 mod bounds;
+mod callers;
 mod checks;
 mod curve;
 mod divergence;
@@ -50,6 +51,7 @@ use proto::v1;
 use tokio::time::Instant;
 
 pub(crate) use self::bounds::BoundSums;
+pub(crate) use self::callers::UsedPin;
 pub(crate) use self::checks::CheckSums;
 use self::curve::{PointSums, RunPoint};
 use self::gauges::ScoreGauges;
@@ -64,6 +66,7 @@ pub(crate) use self::singles::SingleResponse;
 use self::singles::{JoinedGroup, RunCheck, SingleResponses};
 pub(super) use self::stored::StoredShare;
 use self::summary::ScoreSummary;
+use self::totals::RunTotals;
 pub(crate) use self::verdicts::VerdictSummary;
 pub(crate) use self::view::RunFigures;
 use self::view::{RunShare, RunView};
@@ -114,6 +117,8 @@ pub(crate) struct CallScores {
     pub(crate) generation: u64,
     /// True if the caller asked for this generation, which need not be the one that is served.
     pub(crate) is_pinned: bool,
+    /// None unless the caller's key is pinned.
+    pub(crate) key_pin: Option<UsedPin>,
     pub(crate) received: Instant,
 }
 
@@ -266,6 +271,19 @@ impl ScoreStatistics {
         let mut runs: BTreeSet<_> = self.histories.lock().keys().cloned().collect();
         runs.extend(self.peers().shares.values().map(|share| share.head.run.clone()));
         runs
+    }
+
+    /// Returns the runs that have had scores at any gateway in the last ten minutes, once for each pin of their keys.
+    pub(crate) fn recent_callers(&self) -> BTreeSet<(RunId, Option<UsedPin>)> {
+        let now = self.now();
+        let mut found = BTreeSet::new();
+        let mut add = |run: &RunId, totals: &RunTotals| {
+            let recent = totals.callers.iter().filter(|caller| caller.is_recent(now));
+            found.extend(recent.map(|caller| (run.clone(), caller.pin.clone())));
+        };
+        self.histories.lock().iter().for_each(|(run, history)| add(run, &history.totals));
+        self.peers().shares.values().for_each(|share| add(&share.head.run, &share.head.totals));
+        found
     }
 
     /// Fills in the statistics of these rows. Only the rows that were active last get their curves.

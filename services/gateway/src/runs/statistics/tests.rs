@@ -35,6 +35,7 @@ fn call(generation: u64, responses: &[ScoredResponse]) -> CallScores {
         checks: Vec::new(),
         generation,
         is_pinned: false,
+        key_pin: None,
         received: Instant::now(),
     }
 }

@@ -9,6 +9,7 @@ use proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::ScoredResponse;
+use super::callers::RunCaller;
 use super::histogram::FittedHistogram;
 use super::moments::ScoreHistogram;
 use super::summary::ScoreSummary;
@@ -24,6 +25,9 @@ pub(super) struct RunTotals {
     current: PeriodScores,
     previous: PeriodScores,
     pub(super) generations: Generations,
+    /// Shares that were stored before 0.13.0 have none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) callers: Vec<RunCaller>,
 }
 
 /// The scores of some minutes.

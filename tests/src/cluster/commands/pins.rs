@@ -1,0 +1,148 @@
+//! Tests that a run with a pinned key keeps its reward while others change the weights at another gateway.
+
+use discovery::etcd_cluster::EtcdCluster;
+use serde_json::{Value, json};
+
+use super::LONG_LEASE;
+use super::machines::{Machines, assert_fails, assert_prints, until};
+use crate::cluster::processes::MODEL;
+use crate::support::assay::{CommandOutput, assay};
+use crate::support::folder::ModelFolder;
+use crate::support::up::get;
+
+/// Two gateways with keys, and two replicas. Trainers call the first gateway, and the operator calls the second.
+struct Lab {
+    machines: Machines,
+    operator: String,
+    unpinned: String,
+    /// Keys with each kind of pin to generation 1.
+    pinned: Vec<String>,
+    folder: tempfile::TempDir,
+}
+
+const PINS: [&str; 3] = ["generation", "fingerprint", "reward-digest"];
+
+impl Lab {
+    fn start(etcd: &EtcdCluster) -> Self {
+        let mut machines = Machines::start(etcd, 1, 2, LONG_LEASE);
+        let status = machines.gateways.remove(0).status();
+        let values = [&json!("1"), &status["models"][0]["fingerprint"], &status["rewards"][0]["digest"]];
+
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("keys.toml").display().to_string();
+        let create = |flags: &str| run(&format!("keys create --file {file} {flags}"), "").stdout.trim().to_owned();
+        let pins = PINS.iter().zip(values);
+        let pinned =
+            pins.map(|(pin, value)| create(&format!("--tenant {pin} --id {pin} --{pin} {}", value.as_str().unwrap())));
+        let pinned = pinned.collect();
+        let operator = create("--tenant operator --manages-models --sees-all");
+        let unpinned = create("--tenant team");
+
+        for _ in 0..2 {
+            machines.add_gateway_with(&etcd.endpoints(), LONG_LEASE, &format!("--keys {file}"));
+        }
+        let lab = Self { machines, operator, unpinned, pinned, folder };
+        lab.until_ready();
+        lab
+    }
+
+    fn until_ready(&self) {
+        until("all replicas are ready", || {
+            (0..2).all(|gateway| self.model(gateway, &self.operator)["replicas_ready"] == 2)
+        });
+    }
+
+    /// Returns the model as a gateway lists it for a key.
+    fn model(&self, gateway: usize, key: &str) -> Value {
+        let address = &self.machines.gateways[gateway].address;
+        let (_, response) = get(address, "/assay/v1/models", &format!("localhost\r\nauthorization: Bearer {key}"));
+        let body = response.find('{').map_or("", |start| &response[start..]);
+        serde_json::from_str::<Value>(body).unwrap_or_default()["models"][0].take()
+    }
+
+    fn models(&self, arguments: &str) -> CommandOutput {
+        let address = &self.machines.gateways[1].address;
+        run(&format!("models {arguments} --endpoint {address} --api-key {}", self.operator), "")
+    }
+
+    /// Returns the scores of a row; null if the key gets none.
+    fn score(&self, key: &str) -> Value {
+        let address = &self.machines.gateways[0].address;
+        let row = r#"{"prompt": "12 - 4?", "response": "8"}"#;
+        let scored = run(&format!("score --endpoint {address} --api-key {key} --retry-for 1ms"), row);
+        scored.stdout.parse::<Value>().unwrap_or_default()["scores"].take()
+    }
+
+    fn pinned_scores(&self) -> Vec<Value> {
+        self.pinned.iter().map(|key| self.score(key)).collect()
+    }
+
+    /// Waits until the operator's gateway knows this number of runs.
+    fn until_shared(&self, runs: usize) {
+        let line =
+            format!("status --json --endpoint {} --api-key {}", self.machines.gateways[1].address, self.operator);
+        until("the runs are shared", || run(&line, "").stdout.matches("\"updated_at\"").count() == runs);
+    }
+}
+
+fn run(line: &str, input: &str) -> CommandOutput {
+    assay(&Vec::from_iter(line.split_whitespace()), input.as_bytes())
+}
+
+#[track_caller]
+fn assert_notes(output: &CommandOutput, parts: &[&str]) {
+    parts.iter().for_each(|part| assert_fails(output, 0, part));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
+    let etcd = EtcdCluster::start(1).await;
+    let mut lab = Lab::start(&etcd);
+    lab.machines.add_weights("new");
+    let old = lab.score(&lab.unpinned);
+    assert!(old.is_array());
+    assert_eq!(lab.pinned_scores(), [old.clone(), old.clone(), old.clone()]);
+    lab.until_shared(4);
+
+    let keys = "would get no more scores: fingerprint, generation, reward-digest;";
+    assert_fails(&lab.models("load new --replace"), 2, keys);
+    assert_prints(&lab.models("load new"), "generation 2 is loaded");
+    let promoted = lab.models("promote 2");
+    assert_notes(
+        &promoted,
+        &["other rewards now: the run of the tenant team with", "key fingerprint stays with generation 1"],
+    );
+    assert!(!promoted.stderr.contains("tenant generation") && !promoted.stderr.contains("no more scores"));
+
+    assert_ne!(lab.score(&lab.unpinned), old);
+    assert_eq!(lab.pinned_scores(), [old.clone(), old.clone(), old.clone()]);
+    assert_eq!([&lab.unpinned, &lab.pinned[2]].map(|key| lab.model(0, key)["generation"].take()), [2, 1]);
+
+    // a gateway that has never served these keys knows them from etcd
+    lab.machines.gateways[1].process.signal("KILL");
+    lab.machines.gateways[1].process.restart();
+    lab.machines.gateways[1].until_listens();
+    lab.until_ready();
+    assert_fails(&lab.models("unload 1"), 2, keys);
+
+    assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
+    assert!(lab.pinned_scores().iter().all(|scores| !scores[0].is_number()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_and_rollback_name_what_stays_for_a_pinned_key() {
+    let etcd = EtcdCluster::start(1).await;
+    let lab = Lab::start(&etcd);
+    let old = lab.score(&lab.pinned[0]);
+    lab.until_shared(1);
+
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
+    let file = lab.folder.path().join("weights.toml");
+    let copy = ModelFolder::copy_golden(MODEL).flip_unsampled_bit();
+    std::fs::write(&file, format!("[{}]\nsource = {:?}", MODEL, copy.path_str())).unwrap();
+    assert_notes(&lab.models(&format!("apply {}", file.display())), &["generation 1 is kept for its pinned keys"]);
+
+    assert_notes(&lab.models("rollback"), &["the pinned key generation stays with generation 1"]);
+    assert_eq!(lab.score(&lab.pinned[0]), old);
+}

@@ -97,6 +97,7 @@ fn each_response_gets_its_own_number_or_no_reward() {
     assert_eq!(Value::from_iter(response["items"].as_array().unwrap().iter().map(scores)), expected);
     let rollouts = json!({ "query": ["Q a", "Q b"], "prompts": ["Q", "Q"], "metadata": { "right": [3, 2] } });
     let logs = post(&server.endpoint, "/get_reward", &rollouts).1["extra_logs"].take();
+    assert_eq!(logs["reward_generation"], json!([1.0, 1.0]));
     assert_eq!((&logs["part_verifier"], &logs["reward_warnings"]), (&json!([3.0, 2.0]), &json!([0.0, 0.0])));
 
     work.write("pair.jsonl", &rows[3].to_string());

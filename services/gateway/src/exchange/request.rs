@@ -31,7 +31,8 @@ use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
 use super::rollout::read_rollout;
 use super::scores::{
-    ConversationScore, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all, score_headers,
+    ConversationScore, GENERATION_HEADER, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all,
+    score_headers,
 };
 use super::template::{Template, need_own_template, reads_plain_text, warn_of_foreign_text};
 use crate::headers::grpc_timeout;
@@ -194,7 +195,14 @@ impl DialectRequest {
         conversations: Vec<ConversationScore>,
         headers: HeaderMap,
     ) -> ScoringResult {
+        let scored_with = headers.get(GENERATION_HEADER).and_then(|value| value.to_str().ok()?.parse().ok());
+        let generation =
+            scored_with.unwrap_or_else(|| match self.state.scoring.pinned_version(&self.headers, reward) {
+                Some((version, _)) => version.generation,
+                None => reward.listing().generation,
+            });
         ScoringResult {
+            generation,
             id: self.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
             model: reward.name.clone(),
             pools_tokens: reward.single().is_some_and(|model| model.backend.pools_tokens),

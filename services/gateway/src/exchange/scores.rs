@@ -18,6 +18,8 @@ pub(crate) struct ScoringResult {
     pub(crate) model: String,
     /// True if vLLM returns a row for each token of this model.
     pub(crate) pools_tokens: bool,
+    /// The generation of the scores. If there are only fallback rewards, it is the one that would have scored.
+    pub(crate) generation: u64,
     /// Seconds since 1970.
     pub(crate) created: u64,
     /// One score for each conversation, in order.
@@ -54,7 +56,7 @@ const SUBSTITUTED_HEADER: HeaderName = HeaderName::from_static("x-assay-substitu
 /// The number of truncated conversations, if there are any.
 const TRUNCATED_HEADER: HeaderName = HeaderName::from_static("x-assay-truncated");
 /// The generation of the weights that scored.
-const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
+pub(super) const GENERATION_HEADER: HeaderName = HeaderName::from_static("x-assay-generation");
 /// The fingerprint of the weights that scored.
 const FINGERPRINT_HEADER: HeaderName = HeaderName::from_static("x-assay-fingerprint");
 /// The names of the parts of any conversation that did not reach the model.

@@ -62,6 +62,7 @@ impl ScoreBody for Queries {
 
         let mut extra_logs = BTreeMap::<_, Vec<_>>::new();
         for conversation in &scores.conversations {
+            extra_logs.entry("reward_generation".to_owned()).or_default().push(scores.generation as f32);
             for part in &conversation.part_scores {
                 // every sample needs every key, so a part without a score has the substitute
                 let score = part.score.unwrap_or(conversation.score());

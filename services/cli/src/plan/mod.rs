@@ -61,20 +61,28 @@ fn build_report(args: &Plan) -> Result<PlanReport> {
         request.speed = measure().with_context(|| path.display().to_string())?;
     }
 
-    let mut layouts = layouts(&config, &request)?;
+    let report = PlanReport::new(model, args.beside.clone(), &config, request, plan_layouts(args, &config, &request)?);
+    if request.work.group == 1 {
+        return Ok(report);
+    }
+    request.work.group = 1;
+    Ok(report.with_singles(&plan_layouts(args, &config, &request)?))
+}
+
+/// Returns the layouts for a load, with the other models and the prefix cache of the flags.
+fn plan_layouts(args: &Plan, config: &Config, request: &PlanRequest) -> Result<Vec<Layout>> {
+    let mut layouts = layouts(config, request)?;
     for other in &args.beside {
         let (name, other) = models::find(other, Output::Score)?;
         layouts = layouts
             .into_iter()
-            .map(|layout| layout.with_other_model(&name, &other, &request))
+            .map(|layout| layout.with_other_model(&name, &other, request))
             .collect::<Result<_, _>>()?;
     }
 
     let add_cache =
-        |layout: Layout| layout.with_prefix_cache(args.prefix_cache, 1 + args.beside.len(), &config, &request);
-    let layouts = layouts.into_iter().map(add_cache).collect();
-
-    Ok(PlanReport::new(model, args.beside.clone(), &config, request, layouts))
+        |layout: Layout| layout.with_prefix_cache(args.prefix_cache, 1 + args.beside.len(), config, request);
+    Ok(layouts.into_iter().map(add_cache).collect())
 }
 
 // === impl BenchFigures ===

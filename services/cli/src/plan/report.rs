@@ -18,6 +18,9 @@ pub(super) struct PlanReport {
     layouts: Vec<Layout>,
     /// The cheapest possible layout, if there is one.
     best: Option<Layout>,
+    /// A layout with as many ranks, if each response of a group computes its prompt again. Absent without groups.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    best_for_singles: Option<Layout>,
 }
 
 // === impl PlanReport ===
@@ -31,7 +34,14 @@ impl PlanReport {
         layouts: Vec<Layout>,
     ) -> Self {
         let best = cheapest(&layouts).cloned();
-        Self { model, beside, parameters: config.parameters(), request, layouts, best }
+        Self { model, beside, parameters: config.parameters(), request, layouts, best, best_for_singles: None }
+    }
+
+    /// Takes the layouts for the same load without groups.
+    pub(super) fn with_singles(self, layouts: &[Layout]) -> Self {
+        let like_best =
+            layouts.iter().find(|it| self.best.as_ref().is_some_and(|best| best.tensor_parallel == it.tensor_parallel));
+        Self { best_for_singles: like_best.cloned(), ..self }
     }
 
     /// True if any layout is possible.
@@ -65,9 +75,10 @@ impl PlanReport {
 
         format!(
             "{model}, {billions:.1} billion parameters, in bf16 on {gpu}{adapters}{others}\n{work}, in steps of {}\n\n{}\n\
-             {choice}\n\n{}",
+             {choice}\n{}\n{}",
             request.step_tokens,
             self.table(),
+            self.best_for_singles.as_ref().map(describe_singles).unwrap_or_default(),
             self.sources()
         )
     }
@@ -119,6 +130,15 @@ impl PlanReport {
              TOKENS/S  {speed}\n"
         )
     }
+}
+
+fn describe_singles(layout: &Layout) -> String {
+    let Layout { replicas, gpus, conversations_per_second, lacks, .. } = layout;
+    let lacks = lacks.as_ref().map(|lacks| format!(", lacks: {lacks}")).unwrap_or_default();
+    format!(
+        "if responses come singly, as from verl, OpenRLHF and slime, and the cache no longer has their prompt:\n  \
+         replicas: {replicas}, GPUs: {gpus}, conversations/s: {conversations_per_second:.1}{lacks}\n"
+    )
 }
 
 fn describe_work(work: &ConversationShape) -> String {

@@ -40,6 +40,22 @@ fn the_prefix_cache_decides_the_longest_conversation() {
     assert!(one_rank(&["--prefix-cache", "70GiB"])["lacks"].as_str().unwrap().ends_with("GiB/GPU"));
 }
 
+#[test]
+fn a_plan_for_groups_also_has_the_case_of_single_responses() {
+    let report = |group: &str| {
+        let call =
+            "assay plan --model Skywork-Reward-V2-Llama-3.1-8B --gpu h100 --rate 100 --prompt-tokens 4000 --group";
+        let Command::Plan(args) = Args::try_parse_from(call.split(' ').chain([group])).unwrap().command else {
+            unreachable!()
+        };
+        serde_json::to_value(build_report(&args).unwrap()).unwrap()
+    };
+    let [groups, singles] = ["8", "1"].map(report);
+    assert_eq!(groups["best_for_singles"], singles["best"]);
+    assert!(singles["best"]["gpus"].as_u64().unwrap() > 3 * groups["best"]["gpus"].as_u64().unwrap());
+    assert!(singles.get("best_for_singles").is_none());
+}
+
 /// Returns the report for an 8B model on H100s with these benchmark results.
 fn with_bench(figures: &serde_json::Value, flags: &[&str]) -> Result<PlanReport, String> {
     let file = tempfile::NamedTempFile::new().unwrap();

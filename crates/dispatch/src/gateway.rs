@@ -217,7 +217,7 @@ impl Core {
     }
 
     /// Returns the replicas of the model that have recently left the registry without draining.
-    pub fn vanished_replicas(&self, now: Time) -> impl Iterator<Item = &ReplicaView> {
+    pub fn vanished_replicas(&self, now: Time) -> impl Iterator<Item = (&ReplicaView, Duration)> {
         self.membership.vanished.views(now)
     }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::election::{Election, Offer, majority};
 use crate::replica::Announcement;
-use crate::vanished::VanishedReplicas;
+use crate::vanished::{self, VanishedReplicas};
 use crate::{
     CoreAction, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
     ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Time, Version, Welcome,
@@ -144,7 +144,15 @@ impl Membership {
                 let mut ranks = self.members.values().flat_map(|member| member.view.ranks.values());
                 let serves = ranks.any(|rank| rank.configured_replica == view.name && rank.state == RankPhase::Serving);
                 if *view.model == *self.terms.model && !serves {
-                    self.vanished.insert(now, view.name.clone(), view);
+                    self.vanished.insert(now, view, vanished::MAX_AGE);
+                }
+                Vec::new()
+            }
+            RegistryChange::Missed(view, time_left) => {
+                // the other gateway's record may be older than the replica's return
+                let mut leaders = self.members.values().filter_map(|member| member.view.ranks.get(&0));
+                if *view.model == *self.terms.model && leaders.all(|leader| leader.configured_replica != view.name) {
+                    self.vanished.insert(now, view, time_left);
                 }
                 Vec::new()
             }
@@ -293,7 +301,7 @@ impl Membership {
         // Its workers may still run with another version.
         let mut ranks = self.members.values().flat_map(|member| member.view.ranks.values());
         if ranks.all(|rank| rank.configured_replica != name) {
-            self.vanished.insert(now, name, view);
+            self.vanished.insert(now, ReplicaView { name, ..view }, vanished::MAX_AGE);
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
+use std::time::Duration;
 
 use protocol::{CostModel, Fingerprints, ReadoutKind, Versions};
 
@@ -134,6 +135,8 @@ pub enum RegistryChange {
     },
     /// A process whose model has slept has ended without draining. The view has the name in its settings.
     Vanished(ReplicaView),
+    /// Another gateway lists a replica as vanished, for this much longer.
+    Missed(ReplicaView, Duration),
     /// The record of a rank was removed.
     Removed {
         /// The name of the replica.

@@ -120,6 +120,7 @@ impl Gateway {
         scoring.start_checks(&stop);
 
         let versions = Arc::new(Versions::new(Arc::clone(&scoring), registry.clone(), Arc::clone(&observer.facts)));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(Arc::clone(&versions).learn_losses()));
         for model in scoring.backends() {
             tokio::spawn(Arc::clone(&versions).run_replacements(Arc::clone(model), stop.clone()));
             let monitor = OutageMonitor {

@@ -235,7 +235,7 @@ impl Observer {
             let mut observation = model.watcher.observe().await.unwrap_or_default();
             observation.waiting.retain(|waiting| is_visible(&waiting.tenant));
 
-            for replica in observation.vanished.drain(..).chain(observation.replicas.drain(..)) {
+            for replica in observation.vanished.drain(..).map(|(view, _)| view).chain(observation.replicas.drain(..)) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
                 if replica.model == *name || !replicas.contains_key(&replica.name) {
                     let url = observation.urls.remove(&replica.name).unwrap_or_default();
@@ -254,7 +254,7 @@ impl Observer {
     async fn visible_status(&self, is_visible: impl Fn(&str) -> bool) -> v1::GetStatusResponse {
         let (models, replicas) = self.models_and_replicas(&is_visible).await;
         let warning_details = self.warnings(&replicas, &is_visible);
-        let vanished_gateways = self.runs.statistics.peers().vanished_gateways();
+        let vanished_gateways = self.runs.statistics.peers().vanished_gateways().into_keys().collect();
         let RunRows { usage, named } = self.runs.rows(&is_visible, &self.served_generations());
 
         // an outage, which concerns no single tenant, stays recorded for a moment after a replica has become ready

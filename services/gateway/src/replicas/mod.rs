@@ -68,7 +68,7 @@ pub(crate) async fn follow(
                     records.iter_mut().for_each(|record| resolve_alias(&mut record.model))
                 }
                 RegistryChange::Written(record) => resolve_alias(&mut record.model),
-                RegistryChange::Vanished(view) => resolve_alias(&mut view.model),
+                RegistryChange::Vanished(view) | RegistryChange::Missed(view, _) => resolve_alias(&mut view.model),
                 RegistryChange::Promoted { model, .. } => resolve_alias(model),
                 // a gateway writes its hold under the served name
                 RegistryChange::Held { .. } | RegistryChange::Removed { .. } => {}

@@ -79,7 +79,7 @@ pub(crate) struct Observation {
     pub(crate) scored: BTreeMap<Arc<str>, Totals>,
     pub(crate) replicas: Vec<ReplicaView>,
     /// Replicas that have left the registry without draining.
-    pub(crate) vanished: Vec<ReplicaView>,
+    pub(crate) vanished: Vec<(ReplicaView, Duration)>,
     /// The further facts about the URLs of an engine, by their names as replicas.
     pub(crate) urls: BTreeMap<String, UrlFacts>,
 }
@@ -394,7 +394,7 @@ impl Runner {
             waiting: waiting_calls(self.core.waiting(self.now())),
             scored: self.scored.clone(),
             replicas: self.core.replicas().collect(),
-            vanished: self.core.vanished_replicas(self.now()).cloned().collect(),
+            vanished: self.core.vanished_replicas(self.now()).map(|(view, left)| (view.clone(), left)).collect(),
             urls: BTreeMap::new(),
         }
     }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use discovery::etcd_cluster::EtcdCluster;
 
-use super::machines::{Machines, until};
+use super::machines::{Machines, assert_prints, until};
 use crate::support::assay::assay;
+use crate::support::browser::{Browser, skip_without_browser};
 
 const LEASE: Duration = Duration::from_secs(3);
 
@@ -30,4 +31,48 @@ async fn a_duplicate_name_and_the_loss_of_the_last_replica_are_reported() {
     until("the replica has vanished", || check().contains("r0 is lost, its workers have vanished"));
     until_metric("state=\"lost\"} 1");
     until_metric("reason=\"no_replica\"} 1");
+}
+
+/// Checks that a gateway's page says that one of two replicas is lost, and that this is `r0`.
+fn check_page(address: &str) {
+    if skip_without_browser() {
+        return;
+    }
+    let mut browser = Browser::open(&format!("http://{address}/#view=cluster"), 1200);
+    assert_eq!(browser.texts("#line.wait"), ["1 of 2 replicas ready"]);
+    let warnings = browser.texts("#warnings .bad");
+    assert!(matches!(&warnings[..], [only] if only.starts_with("the replica r0 is lost")), "{warnings:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_gateways_know_the_losses_until_these_are_mended() {
+    let etcd = EtcdCluster::start(1).await;
+    let mut machines = Machines::start(&etcd, 3, 2, LEASE);
+    machines.add_weights("new");
+    assert_prints(&machines.models("load new"), "generation 2 is loaded");
+    let check = |address: &str| assay(&["check", "--endpoint", address], b"").stdout;
+    let vanished = format!("{} has vanished", machines.gateways[2].address);
+
+    machines.shards[0].process.signal("KILL");
+    machines.gateways[2].process.signal("KILL");
+    // the first restart comes before the leases end, and the second ends the last witness
+    for index in [1, 0] {
+        let gateway = &mut machines.gateways[index];
+        gateway.process.signal("KILL");
+        gateway.process.restart();
+        until("it knows the losses", || {
+            let printed = check(&gateway.address);
+            printed.contains("r0 is lost, its workers have vanished") && printed.contains(&vanished)
+        });
+        until("it counts the loss", || gateway.get_admin("/metrics").1.contains("state=\"lost\"} 1"));
+        check_page(&gateway.address);
+        // a gateway's record follows within five seconds
+        std::thread::sleep(Duration::from_secs(6));
+    }
+
+    machines.shards[0].process.restart();
+    machines.gateways[2].process.restart();
+    for gateway in &machines.gateways {
+        until("nothing is lost", || check(&gateway.address).contains("nothing is wrong"));
+    }
 }

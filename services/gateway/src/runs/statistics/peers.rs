@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
-use proto::shard::v1::GatewayRecord;
+use proto::shard::v1::{GatewayRecord, VanishedProcess};
 use tokio::time::Instant;
 
 use super::stored::StoredShare;
@@ -22,7 +22,7 @@ pub(crate) struct PeerShares {
     pub(crate) live_processes: HashSet<String>,
     /// Those of all that are registered, each with the [minutes](crate::clocks) of its clock.
     pub(crate) live_gateways: BTreeMap<String, u64>,
-    /// Those whose record has ended without a shutdown, each with the time of that.
+    /// Those whose record has ended without a shutdown, each with the time until which it is listed.
     vanished_gateways: BTreeMap<String, Instant>,
 }
 
@@ -42,18 +42,26 @@ const VANISHED_MAX_AGE: Duration = Duration::from_secs(3600);
 impl PeerShares {
     /// Takes the records of all gateways, and the one that has just ended.
     pub(crate) fn set_gateways(&mut self, records: impl Iterator<Item = GatewayRecord>, ended: Option<GatewayRecord>) {
-        self.live_gateways = records.map(|record| (record.name, record.clock_minutes)).collect();
-        if let Some(GatewayRecord { name, is_leaving: Some(false), .. }) = ended {
-            self.vanished_gateways.insert(name, Instant::now());
+        let now = Instant::now();
+        self.live_gateways.clear();
+        for record in records {
+            self.live_gateways.insert(record.name, record.clock_minutes);
+            for VanishedProcess { name, minutes_left, .. } in record.vanished_gateways {
+                let time_left = Duration::from_secs(minutes_left.saturating_mul(60)).min(VANISHED_MAX_AGE);
+                self.vanished_gateways.entry(name).or_insert(now + time_left);
+            }
         }
-        self.vanished_gateways
-            .retain(|name, since| !self.live_gateways.contains_key(name) && since.elapsed() < VANISHED_MAX_AGE);
+        if let Some(GatewayRecord { name, is_leaving: Some(false), .. }) = ended {
+            self.vanished_gateways.insert(name, now + VANISHED_MAX_AGE);
+        }
+        self.vanished_gateways.retain(|name, until| !self.live_gateways.contains_key(name) && now < *until);
     }
 
-    /// Returns the other gateways that have left without a shutdown.
-    pub(crate) fn vanished_gateways(&self) -> Vec<String> {
-        let recent = self.vanished_gateways.iter().filter(|(_, since)| since.elapsed() < VANISHED_MAX_AGE);
-        recent.map(|(name, _)| name.clone()).filter(|name| *name != self.own_gateway).collect()
+    /// Returns the other gateways that have left without a shutdown, each with the time for which it stays listed.
+    pub(crate) fn vanished_gateways(&self) -> BTreeMap<String, Duration> {
+        let now = Instant::now();
+        let listed = self.vanished_gateways.iter().filter(|(name, until)| now < **until && **name != self.own_gateway);
+        listed.map(|(name, until)| (name.clone(), *until - now)).collect()
     }
 
     /// Returns the shares of a run, except for the one that this gateway has in a newer state.

@@ -45,6 +45,19 @@ fn check_page(address: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_page_counts_a_lost_replica_with_two_generations_once() {
+    let etcd = EtcdCluster::start(1).await;
+    let machines = Machines::start(&etcd, 1, 2, super::LONG_LEASE);
+    machines.add_weights("new");
+    assert_prints(&machines.models("load new"), "generation 2 is loaded");
+
+    machines.shards[0].process.signal("KILL");
+    let gateway = &machines.gateways[0];
+    until("both links have ended", || gateway.status().to_string().matches("\"state\":\"lost\"").count() == 2);
+    check_page(&gateway.address);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restarted_gateways_know_the_losses_until_these_are_mended() {
     let etcd = EtcdCluster::start(1).await;
     let mut machines = Machines::start(&etcd, 3, 2, LEASE);

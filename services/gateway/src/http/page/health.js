@@ -6,6 +6,17 @@ const GRAVE_KINDS = ["missed_answers", "divergence", "stopped_key", "invalid_key
 const isDown = (replica) => COLOURS[replica.state] === "bad";
 // A replica on standby holds another version, and is no part of the fleet that serves.
 const fleetOf = (status) => status.replicas.filter((it) => it.state !== "standby");
+// The status lists a replica once for each loaded generation, as in "a" and "a+2".
+const configuredName = (replica) => (replica.kind === "engine" ? replica.name : replica.name.replace(/\+\d+$/, ""));
+const countReplicas = (replicas) => new Set(replicas.map(configuredName)).size;
+
+// Returns the replicas that are down. One that is lost with several generations comes once.
+function listDown(status) {
+  const named = status.replicas
+    .filter(isDown)
+    .map((it) => (it.state === "lost" ? { ...it, name: configuredName(it) } : it));
+  return [...new Map(named.map((it) => [it.name, it])).values()];
+}
 
 // Returns all warnings, the worst first. Each has a text, a level, and the changes of the URL that lead to its cause.
 function listWarnings(status) {
@@ -28,9 +39,9 @@ function listWarnings(status) {
   const warnings = [
     ...outages.map((it) => ofCluster(["asleep", "loading"].includes(it.reason) ? "wait" : "bad", describeWait(it))),
     ...(status.registry_fault ? [ofCluster("bad", status.registry_fault)] : []),
-    ...status.replicas
-      .filter(isDown)
-      .map((it) => ofCluster("bad", [`the replica ${it.name} is ${it.state}`, it.reason].filter(Boolean).join(": "))),
+    ...listDown(status).map((it) =>
+      ofCluster("bad", [`the replica ${it.name} is ${it.state}`, it.reason].filter(Boolean).join(": ")),
+    ),
     ...status.warning_details.map((it) => ofCluster(levelOf(it), it.message)),
     ...ofRuns,
     ...status.replicas
@@ -46,14 +57,14 @@ function listWarnings(status) {
 }
 
 function drawHealth(status) {
-  const fleet = fleetOf(status),
-    ready = fleet.filter((it) => it.state === "ready").length;
+  const total = countReplicas(fleetOf(status)),
+    ready = countReplicas(status.replicas.filter((it) => it.state === "ready"));
   const isAsleep = status.models.every((it) => it.is_asleep);
   if (isAsleep) drawHeadline("wait", "asleep");
   else
     drawHeadline(
-      ready === 0 ? "bad" : ready < fleet.length ? "wait" : "good",
-      `${ready} of ${counted(fleet.length, "replica")} ready`,
+      ready === 0 ? "bad" : ready < total ? "wait" : "good",
+      `${ready} of ${counted(total, "replica")} ready`,
     );
 
   const warnings = listWarnings(status),

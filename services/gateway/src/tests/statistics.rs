@@ -48,7 +48,8 @@ async fn responses_to_one_prompt_are_a_group_in_every_form() {
     ]);
     post(&cluster, SCORE_PATH, &json!({ "items": items })).await;
 
-    let status = get(&cluster, "/api/status").await.json();
+    assert_eq!(get(&cluster, "/api/status").await.json()["usage"][0]["curve"], json!([]));
+    let status = json!(cluster.observer.status().await);
     let spread = &status["usage"][0]["curve"][0]["spread"];
     let figures = ["scores", "groups", "repeated", "mean_response_characters"].map(|name| spread[name].as_f64());
     assert_eq!(figures, [6.0, 1.0, 2.0 / 6.0, 13.0 / 5.0].map(Some), "{status}");

@@ -3,7 +3,7 @@
 //! | route | response |
 //! |---|---|
 //! | `GET /` | `page.html` with its style and scripts: one document, without a build step or external resources |
-//! | `GET /api/status` | the status from `StatusService` |
+//! | `GET /api/status` | the status from `StatusService`, without the curves of runs |
 //! | `GET /api/usage` | the usage of the month |
 //! | `GET /api/gateways` | the gateways of the cluster, and whether this one keeps samples |
 //! | `GET /api/run` | the curves of one run |
@@ -75,7 +75,10 @@ pub(super) fn routes() -> Router<Arc<GatewayState>> {
 }
 
 async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Result<Response, PageError> {
-    Ok(Json(state.observer.status_for(&headers).await?).into_response())
+    let mut status = state.observer.status_for(&headers).await?;
+    // they would be nine tenths of the response, and the page reads those of `/api/run`
+    status.usage.iter_mut().chain(&mut status.named_runs).for_each(|row| row.curve.clear());
+    Ok(Json(status).into_response())
 }
 
 async fn usage(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Result<Response, PageError> {

@@ -530,6 +530,23 @@ fn a_key_with_a_stray_character_is_refused_and_the_right_one_shows_its_tenant() 
 }
 
 #[test]
+fn the_form_offers_only_the_models_of_its_key() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("helpful.toml", "model = 'model'");
+    let created = work.run("keys create --tenant lab --file keys.toml --models model");
+    let up = work.serve("--reward helpful.toml --keys keys.toml");
+    let mut browser = Browser::open(&format!("{}/#view=score", up.url()), 1200);
+    enter_key(&mut browser, created.split_whitespace().find(|word| word.starts_with("ak_")).unwrap());
+    assert_eq!(browser.texts("#model option"), ["model"]);
+    browser.click("#go", 0.5);
+    assert_eq!(browser.texts("#answer .tag"), ["ok", "ok"]);
+}
+
+#[test]
 fn the_report_of_an_evaluation_filters_its_comparisons() {
     if skip_without_browser() {
         return;

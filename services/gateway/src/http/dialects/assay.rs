@@ -265,6 +265,9 @@ struct ListedModel {
     /// True if it answers the calls that name no model.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_default: bool,
+    /// True if the caller's API key may not use it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_forbidden: bool,
     /// The identity of the reward of a call without options; absent until a replica was ready.
     #[serde(skip_serializing_if = "Option::is_none")]
     reward: Option<RewardIdentity>,
@@ -425,6 +428,7 @@ fn listed_model(request: &DialectRequest, account: Option<&Account>, model: &Nam
         }
         None => (model.listing(), model.identity()),
     };
+    let key = account.and_then(|account| account.key.as_ref());
     let policy_format = model.defaults.messages.reading().format;
     ListedModel {
         listing,
@@ -432,6 +436,7 @@ fn listed_model(request: &DialectRequest, account: Option<&Account>, model: &Nam
         prefills: policy_format.policy().into_iter().flat_map(|policy| policy.prompt.prefills()).collect(),
         options: model.definition.kind.has_file().then(|| model.definition.options.clone()),
         is_default: scoring.is_default(model),
+        is_forbidden: key.is_some_and(|authenticated| authenticated.key.check_model(&model.name).is_err()),
         reward,
         seconds_since_score: account.and_then(|account| model.seconds_since_score(&account.tenant)),
     }

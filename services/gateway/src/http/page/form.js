@@ -24,11 +24,11 @@ async function listModels(timeout) {
   const response = await get("assay/v1/models", {}, timeout);
   if (!response.ok) return;
   listings = new Map((await response.json()).models.map((it) => [it.name, it]));
-  const all = [...listings.values()];
+  const all = [...listings.values()].filter((it) => !it.is_forbidden);
   // only a reward file has options
   const chosen = listings.get(chosenModel()) ?? all.find((it) => it.is_default) ?? all.find((it) => it.options);
   // the model of a link stays in the list even if it is gone, since the form sends it
-  const names = [...new Set([...listings.keys(), wanted])].filter(Boolean);
+  const names = [...new Set([...all.map((it) => it.name), wanted])].filter(Boolean);
   if (setOptions($("model"), names)) $("model").value = wanted || (chosen?.name ?? names[0]);
   showFieldsOfModel();
 }

@@ -10,7 +10,7 @@ use crate::support::assay::{assay, jsonl, score};
 use crate::support::browser::{Browser, document, skip_without_browser};
 use crate::support::fake_engine::{self, CRITIQUE, FakeEngine};
 use crate::support::http::post;
-use crate::support::up::UpServer;
+use crate::support::up::{UpServer, get};
 use crate::support::workdir::Workdir;
 
 const HOSTILE: &str =
@@ -185,7 +185,13 @@ fn check_download(browser: &mut Browser, up: &UpServer) -> usize {
 
     browser.click("#download", 0.5);
     let rows = browser.downloaded("samples.jsonl");
-    let again = assay(&["score", "--endpoint", &up.url()], rows.as_bytes());
+    let work = Workdir::with_rows([]);
+    work.write("samples.jsonl", &rows);
+    let curve = || get(&up.endpoint, "/api/run", "localhost").1.split_once("\"points\"").unwrap().1.to_owned();
+    let before = curve();
+    let again =
+        assay(&["score", "--input", work.path("samples.jsonl").to_str().unwrap(), "--endpoint", &up.url()], b"");
+    assert_eq!(curve(), before);
     assert_eq!(scores(&again.stdout), scores(&rows), "{}", again.stderr);
     assert!(!again.stdout.contains("unread"), "{}", again.stdout);
     rows.lines().count()

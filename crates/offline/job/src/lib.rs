@@ -13,7 +13,7 @@
 //! | `part` | divides the rows between independent jobs |
 //! | `items` | converts conversations to items of the protocol, and failures back |
 //! | `scoring` | the job: sends items, and collects the results of each row |
-//! | `sample` | notices rows of the status page that were scored with other options |
+//! | `sample` | notices rows of the status page, and those that were scored with other options |
 //! | `store` | a file of results with a header, which a later run can continue |
 //! | `output_lock` | keeps other runs away from a file or a folder |
 //! | `resume` | compares the header of a run with a stored one |
@@ -43,6 +43,7 @@ pub use self::output_lock::OutputLock;
 pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint, warn_of_mixed_readers};
 pub use self::row::{JobRow, ScoreOutcome, ScoredRow, part_scores};
+pub use self::sample::starts_with_sample;
 pub use self::score_file::{
     Finding, Findings, FinishedFile, FinishedRun, JoinedInput, Occurrences, RowResults, ScoreFile, ScoreHeader,
     ScoreLine, ScoreLines, ScoreManifest, ScoreSet, ScoreSettings, ScoredFile, StoredRow, is_reserved_name,

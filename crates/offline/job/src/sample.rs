@@ -1,9 +1,10 @@
 //! Rows that were downloaded from the status page. They record the options with which they were first scored.
 
+use std::path::Path;
 use std::sync::Once;
 
 use conversation::PolicyFormat;
-use records::Row;
+use records::{Row, Rows};
 use reward::RewardOptions;
 use serde::Deserialize;
 
@@ -11,6 +12,12 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 struct Sample {
     options: RewardOptions,
+}
+
+/// Returns true if the first row of a file is such a sample.
+pub fn starts_with_sample(file: &Path) -> bool {
+    let Some(Ok(Ok(row))) = Rows::open(file).ok().and_then(|mut rows| rows.next()) else { return false };
+    row.json_text("sample").is_some_and(|sample| serde_json::from_str::<Sample>(sample).is_ok())
 }
 
 /// Warns once if a row was sampled from a call with options that this job lacks.

@@ -104,7 +104,6 @@ impl ConnectionPlan {
     }
 
     /// Keeps its scores out of the tenant's run.
-    #[cfg(feature = "research")]
     pub(crate) fn for_evaluation(mut self) -> Self {
         self.options.is_evaluation = true;
         self

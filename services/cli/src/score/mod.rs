@@ -88,6 +88,10 @@ async fn score(args: &Args) -> Result<job::ScoreStats> {
         input = input.with_part(part)?;
     }
 
+    // samples have counted in their own run, and would distort the run of this caller
+    let has_samples = input.files().and_then(<[_]>::first).is_some_and(|file| job::starts_with_sample(file));
+    let plan = if has_samples { plan.for_evaluation() } else { plan };
+
     let outputs = JobOutputs {
         scores: &args.output,
         stats: args.stats.as_deref(),

@@ -2,11 +2,12 @@
 //! state, and no external input is interpreted as markup.
 
 use std::fmt::Write as _;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use tests::golden;
 
-use crate::support::assay::{assay, jsonl, score};
+use crate::support::assay::{assay, jsonl, score, wait_until};
 use crate::support::browser::{Browser, document, skip_without_browser};
 use crate::support::fake_engine::{self, CRITIQUE, FakeEngine};
 use crate::support::http::post;
@@ -283,6 +284,43 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
     browser.texts("#runs .run:nth-child(2)");
     browser.evaluate("document.querySelector('#runs').style.fontSize = '24px'");
     assert_eq!(browser.evaluate(CLIPPED_OR_BROKEN_WORDS), json!([]));
+}
+
+#[test]
+fn a_comparison_leads_to_the_responses_of_the_compared_run() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    work.write("mix.toml", "[parts.a]\nmodel = 'model'\n[parts.b]\ncolumn = 'bonus'\n[checks.right]\ncolumn = 'right'");
+    let up = work.serve("--reward mix.toml --keep-samples");
+    for (run, step) in ["hacked", "honest"].into_iter().flat_map(|run| (0..60).map(move |step| (run, step))) {
+        let (right, bonus) = match (run, step) {
+            ("hacked", 30..) => ([0, 0, 0, 1], [20, 20, 20, 0]),
+            _ => ([1, 1, 1, 0], [1, 1, 1, 0]),
+        };
+        let row =
+            json!({ "prompt": format!("{run} {step}"), "responses": vec!["Yes."; 4], "bonus": bonus, "right": right });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [row], "options": { "run": run } })).0, 200);
+    }
+
+    // late in the run, the hacked curve is the upper one
+    let click_curve = "{
+        const plot = document.querySelector('.plot'), { right, top } = plot.getBoundingClientRect();
+        plot.dispatchEvent(new MouseEvent('click', { clientX: right - 60, clientY: top + 20 }));
+    }";
+    for action in ["document.querySelector('#run-warnings button').click()", click_curve] {
+        let mut browser = Browser::open(&format!("{}/#run=honest&run=hacked", up.url()), 1200);
+        assert_eq!(browser.texts("#run-warnings button"), ["hacked"]);
+        browser.evaluate(action);
+        wait_until("a late group of the hacked run is open", Duration::from_secs(60), || {
+            let prompt = browser.texts("#group .turn .text").concat();
+            prompt.strip_prefix("hacked ").is_some_and(|step| step.parse::<u32>().unwrap() >= 30)
+        });
+        assert_eq!(browser.texts("#run-title .legend"), ["hacked", "honest"]);
+        assert!(browser.texts(".preview").len() <= 30);
+    }
 }
 
 #[test]

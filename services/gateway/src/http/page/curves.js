@@ -191,7 +191,8 @@ function smooth(values, weight) {
 }
 
 // Draws a curve for each of the shown runs. `total` responses fill the axis, and `smoothing` is from 0 to below 1.
-function drawFigure(curve, shown, total, smoothing) {
+// A click on the curve of a compared run calls `choose` with its id.
+function drawFigure(curve, shown, total, smoothing, choose) {
   const { name, value } = curve;
   // the bands of several runs would hide each other
   const hasBand = curve.hasBand && shown.length === 1;
@@ -227,7 +228,17 @@ function drawFigure(curve, shown, total, smoothing) {
 
   const marks = [...drawPromotions(runPoints), ...drawOnset(curve.fallen)];
   const frame = drawFrame({ name, shapes, up: axis.ticks, along: horizontalTicks(0, total, 1), marks });
-  makeClickable(frame.querySelector(".plot"), name);
+  makeClickable(frame.querySelector(".plot"), name, async (x, y) => {
+    // a plot is about three times as wide as it is high
+    const distances = shown.map(({ points }) => {
+      const drawn = splitLines(points, value).flatMap((line) =>
+        smooth(line.map(value), smoothing).map((it, index) => Math.hypot(line[index].x - x, (axis.place(it) - y) / 3)),
+      );
+      return smallest(drawn);
+    });
+    const nearest = distances.indexOf(smallest(distances));
+    if (nearest > 0) await choose(shown[nearest].id);
+  });
   const note = curve.note + (hasBand ? " Shaded: one deviation to each side." : "");
   return drawCaptioned(
     { ...curve, note },
@@ -381,12 +392,15 @@ function drawGenerations(generations, ofRun) {
 const chosenPoints = () =>
   runPoints.filter((it) => view.period && it.endTime > view.period.from && it.time < view.period.to);
 
-function makeClickable(plot, name) {
+// `chooseRunAt` gets the place of a click, in percent of the plot.
+function makeClickable(plot, name, chooseRunAt) {
   Object.assign(plot, { tabIndex: 0, role: "group", ariaLabel: name + ": the arrow keys choose a time" });
   plot.dataset.focus = name;
-  plot.onclick = (event) => {
-    const { left, width } = plot.getBoundingClientRect();
-    chooseAround((100 * (event.clientX - left)) / width);
+  plot.onclick = async (event) => {
+    const { left, top, width, height } = plot.getBoundingClientRect();
+    const x = (100 * (event.clientX - left)) / width;
+    await chooseRunAt(x, (100 * (event.clientY - top)) / height);
+    chooseAround(x);
     $("samples").scrollIntoView({ block: "nearest" });
   };
   plot.onkeydown = (event) => {

@@ -76,6 +76,13 @@ function chooseRun(row) {
   listGroups();
 }
 
+// Makes one of the compared runs the chosen one.
+async function bringToFront(run) {
+  const others = readAddress().runs.filter((id) => rowOf(id) !== rowOf(run));
+  replaceAddress({ runs: [run, ...others] });
+  await refreshRuns();
+}
+
 // === the shown runs ===
 
 // Draws these rows with their reports. `unknown` are the runs of the URL that the gateway does not list.
@@ -89,6 +96,7 @@ function drawRuns(rows, rowReports, unknown) {
     { smoothing } = readAddress();
   const total = Math.max(0, ...rowReports.map((report) => sum(report.points, countResponses)));
   const shown = rows.map((row, index) => ({
+    id: idOf(row),
     status: row.run,
     label: label(row),
     colour: RUN_COLOURS[index],
@@ -104,9 +112,11 @@ function drawRuns(rows, rowReports, unknown) {
     "run-warnings",
     ...unknown.map(drawUnknownRun),
     ...(chosen ? drawWarnings(chosen, shown[0].label) : []),
-    ...shown.slice(1).flatMap(drawComparedWarnings),
+    ...drawComparedWarnings(shown.slice(1)),
   );
-  const figures = total ? listCurves(shown).map((curve) => drawFigure(curve, shown, total, smoothing / 100)) : [];
+  const figures = total
+    ? listCurves(shown).map((curve) => drawFigure(curve, shown, total, smoothing / 100, bringToFront))
+    : [];
   if (total && rows.length === 1) figures.push(drawHistogram(rowReports[0].histogram, chosen.run.updated_at));
   show("plots", ...figures);
   $("smoothing").hidden = !total;
@@ -193,8 +203,20 @@ function drawUnknownRun(id) {
   return make("p", "wait", `The gateway has no run that this key may see with ${name}.`);
 }
 
-const drawComparedWarnings = ({ label, status }) =>
-  status.warning_details.map((it) => make("p", it.kind === "divergence" ? "bad" : "wait", `${label}: ${it.message}`));
+// The hacks of all compared runs share one line, so that the curves stay on the screen.
+function drawComparedWarnings(compared) {
+  const buttons = compared.flatMap(({ id, label, status }) => {
+    const check = status.checks.find((it) => it.divergence);
+    return check ? [drawSamplesButton(check, id, label)] : [];
+  });
+  const notes = compared.flatMap(({ label, status }) =>
+    status.warning_details
+      .filter((it) => it.kind !== "divergence")
+      .map((it) => make("p", "wait", `${label}: ${it.message}`)),
+  );
+  const text = "The reward may be hacked in these runs. Show where it disagrees most with its check:";
+  return buttons.length ? [make("p", "bad", text, make("span", "buttons", ...buttons)), ...notes] : notes;
+}
 
 function drawWarnings(row, label) {
   const alarms = alarmsOf(row),
@@ -210,16 +232,17 @@ function drawWarnings(row, label) {
     );
   return [
     ...alarms.map((it) => drawAlarm(it, label)),
-    ...others.map((it) => drawNote(it.message, ...fallenChecksOf(it).map(drawSamplesButton))),
+    ...others.map((it) => drawNote(it.message, ...fallenChecksOf(it).map((check) => drawSamplesButton(check)))),
     ...unreachable_gateways.map((name) => drawNote(`${name} became unreachable, so its last scores may be missing.`)),
     ...undecided,
   ];
 }
 
-function drawSamplesButton(check) {
-  const button = make("button", "", "Show where they disagree most");
-  button.dataset.focus = "alarm of " + check.name;
-  button.onclick = () => {
+function drawSamplesButton(check, run, text = "Show where they disagree most") {
+  const button = make("button", "", text);
+  button.dataset.focus = `alarm of ${check.name}: ${text}`;
+  button.onclick = async () => {
+    if (run) await bringToFront(run);
     listDisagreements(check.name, onsetOf(check));
     markPeriod();
     $("samples").scrollIntoView({ block: "nearest" });

@@ -13,6 +13,7 @@ const EXAMPLE = {
 };
 let call = null; // the pending request
 let wanted = ""; // the model of a link, until it is known
+let followedLink = ""; // the link that has last filled the form
 let listings = new Map(); // the served models by name
 
 const chosenModel = () => wanted || $("model").value;
@@ -219,6 +220,7 @@ function followLink() {
   const link = linkParameters(),
     responses = link.getAll("response").slice(0, MOST_LINKED);
   if (!responses.length) return;
+  followedLink = location.hash;
   wanted = link.get("model") ?? "";
   if (wanted) $("model").value = wanted;
   $("colour").checked = link.has("colour");
@@ -247,6 +249,7 @@ $("form").onsubmit = (event) => {
 $("form").onkeydown = (event) => {
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) $("form").requestSubmit();
 };
-addEventListener("hashchange", followLink);
+// the way back from another view keeps what was typed
+addEventListener("hashchange", () => location.hash === followedLink || followLink());
 fillForm(EXAMPLE);
 followLink();

@@ -176,7 +176,8 @@ function drawRunEntry(row, label, shownRows) {
     // over a slow link, the URL has ticks that are not drawn yet
     const ticked = readAddress().runs.map(rowOf).filter(Boolean).map(idOf);
     const others = ticked.filter((id) => keyOf(id) !== keyOf(idOf(row)));
-    location.hash = linkTo({ runs: box.checked ? [...others, idOf(row)] : others });
+    location.hash = linkTo({ runs: box.checked ? [...others, idOf(row)].slice(0, RUN_COLOURS.length) : others });
+    box.checked &&= others.length < RUN_COLOURS.length;
   };
 
   const link = Object.assign(make("a", "", label), { href: linkTo({ runs: [idOf(row)] }), ariaCurrent: index === 0 });

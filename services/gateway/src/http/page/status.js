@@ -162,6 +162,8 @@ function drawReplica(replica) {
     if (!ranks.has(rank)) ranks.set(rank, "missing");
   const tags = [...ranks]
     .sort((a, b) => a[0] - b[0])
+    // a rank's record says "serving" also on standby, and after its death until its lease ends
+    .map(([rank, progress]) => [rank, progress === "serving" && replica.state !== "ready" ? replica.state : progress])
     .map(([rank, progress]) => tag(progress, "rank " + rank + " " + progress));
   const first = make(
     "p",
@@ -223,7 +225,8 @@ function drawBudget(budget) {
   const spent = count(budget.spent) + (budget.written_off ? ` (${count(budget.written_off)} written off)` : "");
   const held = budget.held_by_absent ? ` (absent gateways hold ${count(budget.held_by_absent)} more)` : "";
   const remaining = count(budget.remaining) + held;
-  const left = budget.exhausted ? make("span", "tag bad", remaining + ", exhausted") : remaining;
+  const shortage = budget.remaining ? ", too few for a call" : ", exhausted";
+  const left = budget.exhausted ? make("span", "tag bad", remaining + shortage) : remaining;
   const numbers = [count(budget.tokens) + " a " + budget.period, spent, left].map((it) => make("td", "number", it));
   return make(
     "tr",

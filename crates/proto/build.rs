@@ -26,8 +26,7 @@ const SERIALIZED_AS_WORDS: [(&str, &str); 6] = [
     ("RankStatus.progress", "crate::words::serialize_progress"),
 ];
 /// Fields of these messages that JSON leaves out.
-const NOT_SERIALIZED: [&str; 4] =
-    ["VersionChange.action", "VersionChange.generation", "VersionChange.is_failure", "ModelVersions.checks_expect"];
+const NOT_SERIALIZED: [&str; 3] = ["VersionChange.action", "VersionChange.generation", "VersionChange.is_failure"];
 
 #[expect(clippy::disallowed_methods, reason = "cargo passes the output path in an environment variable")]
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -56,14 +56,13 @@ def test_an_empty_answer_has_the_fallback_as_its_score(assay: Assay, missing: An
     assert empty.score == empty.substitute == (answer.score if missing == "lowest" else missing)
 
 
-def test_a_client_that_would_pay_for_an_empty_answer_is_refused(assay: Assay) -> None:
+def test_an_integer_is_a_fallback_reward_too(assay: Assay) -> None:
     responses = ["<answer></answer>", ""]
     assert RewardFunction(assay.url, missing=-50)(prompts=["p", "p"], completions=responses) == [-50, -50]
 
     body = {"items": [{"prompt": "p", "responses": responses}], "options": {"missing": 0}}
     with httpx2.Client(base_url=assay.url, headers={"x-assay-timeout": "60"}, trust_env=False) as http:
-        assert "the Python client is too old" in http.post("/assay/v1/score", json=body).text
-        answer = http.post("/assay/v1/score", json=body, headers={"user-agent": "curl"}).json()
+        answer = http.post("/assay/v1/score", json=body).json()
     assert [result["score"] for result in answer["items"][0]["results"]] == [0, 0]
 
 

@@ -154,12 +154,6 @@ def test_a_wrong_choice_names_the_right_ones(option: dict[str, Any]) -> None:
         Client("unused", **option)
 
 
-def test_an_old_gateway_gives_no_scores(gateway: Gateway, connect: Connect) -> None:
-    gateway.identity = {"reader_version": 5}
-    with pytest.raises(RefusedError, match="the gateway is too old"):
-        connect(gateway.url).score(text="a")
-
-
 def test_options_of_a_call_replace_those_of_the_client_once(gateway: Gateway, connect: Connect) -> None:
     client = connect(gateway.url, policy_format="gemma", truncation="left")
     options = {"policy_format": "literal", "guesses": "refuse", "rubric_lines": "text", "reasoning": "drop"}

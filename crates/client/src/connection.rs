@@ -345,23 +345,11 @@ impl GatewayConnection {
         Ok(self.reward_client().tokenize(terms.request(request)).await?.into_inner())
     }
 
-    /// Checks the release of the gateway by the models that it serves.
-    ///
-    /// # Errors
-    /// If the gateway is so old that it would ignore some options and fields in silence.
-    pub fn check_release(&self, served: &[v1::Model]) -> Result<(), Error> {
-        if served.iter().any(|model| model.reads_rubrics.is_none()) {
-            return Err(Error::OldGateway { endpoint: self.name.clone() });
-        }
-        Ok(())
-    }
-
     /// Selects the requested model among the served ones.
     ///
     /// # Errors
-    /// If the gateway is too old, or the model is not served, accepts only shorter conversations, or cannot normalize.
+    /// If the model is not served, accepts only shorter conversations, or cannot normalize.
     pub fn select_model(&self, served: Vec<v1::Model>, options: &v1::Options) -> Result<v1::Model, Error> {
-        self.check_release(&served)?;
         let endpoint = self.name.clone();
         let Some(model) = find_model(&served, &options.model).cloned() else {
             let served = served.into_iter().map(|model| model.name).collect();

@@ -32,12 +32,6 @@ pub enum Error {
         /// The limit of the model, in tokens.
         limit: u32,
     },
-    /// The gateway is of a release that ignores some options.
-    #[error("{endpoint}: the gateway is too old for this client: upgrade the gateway")]
-    OldGateway {
-        /// Endpoint of the gateway.
-        endpoint: String,
-    },
     /// The model does not support an option.
     #[error("{endpoint}: {option} is not supported: {reason}")]
     Unsupported {

@@ -42,7 +42,6 @@ pub fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1::Model
         unloaded: record.unloaded.clone(),
         fallback: record.fallback.as_ref().map_or(0, |fallback| fallback.generation),
         lagging_gateways: Vec::new(),
-        checks_expect: true,
         changes: record.changes.iter().map(describe_change).collect(),
         replacement: record.replacement.as_ref().map(|replacement| describe_replacement(replacement, observed)),
     }

@@ -261,7 +261,6 @@ pub(crate) async fn join(record: &RankRecord, hello: wire::WorkerHello) -> Resul
 /// Returns the hello of a worker with rank 1 of this leader's replica, which claimed it with this incarnation.
 pub(crate) fn worker_hello(record: &RankRecord, epoch: u64, incarnation: Incarnation) -> wire::WorkerHello {
     wire::WorkerHello {
-        can_check_at_load: true,
         protocol: Some(Versions::CURRENT.into()),
         epoch,
         first_rank: 1,

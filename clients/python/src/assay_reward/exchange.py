@@ -70,8 +70,6 @@ PASSING_STATUS = frozenset({408, 429, 502, 503, 504})
 READ_BY_ALL = 1 << 20
 # these change no score, and are sent as headers
 HEADER_OPTIONS = frozenset({"is_evaluation", "run"})
-# gateways with an earlier reader ignore some fields and options in silence
-MIN_READER_VERSION = 6
 
 
 @dataclass(frozen=True, slots=True)
@@ -407,8 +405,6 @@ def _headers(options: Options) -> dict[str, str]:
 
 def _body(gateways: Gateways, rows: Sequence[Encoded], options: Options) -> bytes:
     sent = {name: value for name, value in {**gateways.options, **options}.items() if name not in HEADER_OPTIONS}
-    if type(sent.get("missing")) is int:
-        sent["missing"] = float(sent["missing"])  # a gateway of 0.11.0 fails an empty answer under the integer 0
     merged = json.dumps(sent, separators=(",", ":")).encode()
     return b'{"items":[%b],"options":%b}' % (b",".join(row.body for row in rows), merged)
 
@@ -418,10 +414,6 @@ def _read(
 ) -> list[Results]:
     request_id = said.get("request_id", "")
     reader = said.get("reader_version", 0)
-    if "items" in said and reader < MIN_READER_VERSION:
-        message = "the gateway is too old for this client: upgrade the gateway"
-        raise RefusedError(message, status=200, code="unsupported", path="", request_id=request_id)
-
     origin = (request_id, said.get("reward_inputs"), said.get("reward_digest", ""), reader)
     warnings.update(said, options.get("run"))
     results = [tuple(Result.read(result, *origin) for result in item["results"]) for item in said["items"]]

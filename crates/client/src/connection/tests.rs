@@ -13,13 +13,6 @@ fn model(name: &str) -> v1::Model {
 }
 
 #[tokio::test]
-async fn an_old_gateway_is_refused() {
-    let served = vec![v1::Model { reads_rubrics: None, ..model("a") }];
-    let error = gateway().select_model(served, &v1::Options::default()).unwrap_err();
-    assert_eq!(error.to_string(), "gw: the gateway is too old for this client: upgrade the gateway");
-}
-
-#[tokio::test]
 async fn choosing_a_model_checks_its_name_and_max_length() {
     let choose = |names: &[&str], model_name: &str, max_length| {
         let model = |name: &&str| v1::Model { max_accepted_length: 100, is_default: names.len() == 1, ..model(name) };

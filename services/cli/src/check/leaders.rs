@@ -43,7 +43,6 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
                 equivalent_text_digest: String::new(),
                 tool_template_digest: Some(model.tool_template_digest()),
                 adapter_rules: model.adapter_rules().into_iter().collect(),
-                demands: true,
                 promoted: None,
                 leader: leader.holder.number().to_be_bytes().to_vec(),
             };

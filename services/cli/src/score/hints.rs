@@ -48,7 +48,7 @@ pub(crate) fn explain_client_error(error: Error) -> anyhow::Error {
             ": score the rest separately, score everything again, or pass --mixed-versions to continue".to_owned()
         }
         Error::Unsupported { option, .. } => format!(": leave out --{}", option.replace('_', "-")),
-        Error::NoEndpoint | Error::OldGateway { .. } | Error::Option(_) | Error::Refused { .. } => String::new(),
+        Error::NoEndpoint | Error::Option(_) | Error::Refused { .. } => String::new(),
     };
 
     ExplainedError { error, hint }.into()

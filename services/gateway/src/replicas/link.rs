@@ -115,7 +115,6 @@ impl Dialer {
             equivalent_text_digest: self.equivalent_text_digest.clone(),
             tool_template_digest: Some(self.tool_template_digest.clone()),
             adapter_rules: self.adapter_rules.clone(),
-            demands: true,
             promoted: Some(promoted.unwrap_or_default()),
             leader: leader.incarnation.to_be_bytes().to_vec(),
         });

@@ -94,7 +94,6 @@ impl JoinedEpoch {
             fingerprint: options.fingerprint.clone(),
             incarnation: context.incarnation.number().to_be_bytes().to_vec(),
             nccl,
-            can_check_at_load: true,
             pool: encode_pool(local_ranks.pool.size),
         };
         send(&outbox, ToLeader::Hello(hello))?;

@@ -73,15 +73,12 @@ impl ModelClient {
         for _ in 0..untried.count() {
             match untried.dial().await {
                 Ok(gateway) => {
-                    match gateway.models().await {
-                        Ok(models) => gateway.check_release(&models)?,
-                        // a process that hangs still accepts connections
-                        Err(status) if is_lost(&status) => {
-                            reasons.push(format!("{}: {}", gateway.name, status_text(&status)));
-                            continue;
-                        }
-                        // the audit log records a refused change
-                        Err(_) => {}
+                    // A process that hangs still accepts connections. A refusal is left to the change, which is audited.
+                    if let Err(status) = gateway.models().await
+                        && is_lost(&status)
+                    {
+                        reasons.push(format!("{}: {}", gateway.name, status_text(&status)));
+                        continue;
                     }
                     return Ok(Self {
                         model: model.to_owned(),

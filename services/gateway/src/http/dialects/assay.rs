@@ -382,22 +382,8 @@ fn parse_request(request: &mut DialectRequest) -> Result<ParsedRequest, Problem>
 
     let rows = split_elements(items).map_err(|error| Problem::bad_request("items", error))?;
     request.address()?.check_for_rows()?;
-    refuse_old_client(request, &options)?;
     let options = call_options(request, options).map_err(Problem::within_options)?;
     Ok(ParsedRequest { rows: ParsedRows::parse(&rows, &options)?, options })
-}
-
-/// Refuses Python's reward functions before 0.9.0, which would pay 0 for an empty answer. They send the integer 0 in
-/// place of their fallback reward, with a timeout and the user agent of their HTTP library.
-fn refuse_old_client(request: &DialectRequest, options: &Map<String, Value>) -> Result<(), Problem> {
-    let headers = &request.headers;
-    let is_httpx = headers.get("user-agent").is_some_and(|agent| agent.as_bytes().starts_with(b"python-httpx2/"));
-    let has_placeholder = options.get("missing").and_then(Value::as_u64) == Some(0);
-    if has_placeholder && is_httpx && headers.contains_key("x-assay-timeout") {
-        let message = "the Python client is too old for this gateway: upgrade it. In a client of your own, write 0.0";
-        return Err(Problem::bad_request("options.missing", message));
-    }
-    Ok(())
 }
 
 /// Formats the response of a tokenize request.

@@ -96,13 +96,14 @@ fn score_and_evaluate(args: &Eval) -> Result<Evaluation> {
     };
 
     let scored = folder.join(SCORED_FILE);
-    let model = score::block_on(async {
+    let scoring = async {
         let plan = ConnectionPlan::new(&args.scoring, &args.scoring.spec())?.with_generation(args.generation)?;
         let plan = plan.for_evaluation().with_long_conversations();
         let input = JobInput::open(files)?.with_columns(args.sample_columns()).with_rubric(args.rubric.clone());
         let check = |client: &Client| labels::check_unread(client.reward_identity().as_ref(), args.label()?);
         score::score_with_input(plan, input, &scored, check).await
-    })?;
+    };
+    let model = score::write_file(&scored, || score::block_on(scoring))?;
     Evaluation::of_scores(&args.generation.report_name(model), scored, bad_input, args)
 }
 

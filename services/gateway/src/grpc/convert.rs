@@ -334,7 +334,7 @@ fn question(question: Question) -> v1::Question {
 pub(super) fn model(
     reward: &NamedReward,
     is_default: bool,
-    promoted: Option<(dispatch::Version, RewardIdentity)>,
+    promoted: Option<(dispatch::Version, Option<RewardIdentity>)>,
 ) -> v1::Model {
     let ModelListing {
         name,
@@ -360,7 +360,7 @@ pub(super) fn model(
 
     let rules = &reward.fields.rules;
     let (generation, fingerprint, identity) = match promoted {
-        Some((version, identity)) => (version.generation, version.fingerprint.to_string(), Some(identity)),
+        Some((version, identity)) => (version.generation, version.fingerprint.to_string(), identity),
         None => (generation, fingerprint, reward.identity()),
     };
     v1::Model {

@@ -118,7 +118,7 @@ impl RewardHandler {
             return Err(Problem::bad_request("generation", message));
         };
         let version = dispatch::Version { generation, ..version };
-        Ok(convert::model(reward, self.scoring.is_default(reward), Some((version, identity))))
+        Ok(convert::model(reward, self.scoring.is_default(reward), Some((version, Some(identity)))))
     }
 
     fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Problem> {

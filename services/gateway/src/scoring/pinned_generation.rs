@@ -72,13 +72,20 @@ impl ScoringService {
         Some(Box::new(options.clone().with_pinned_generation(generation)))
     }
 
-    /// Describes the reward that the key in these headers gets, if its pin selects another generation.
+    /// Describes the reward that the key in these headers gets, unless that is the served one.
     pub(crate) fn pinned_version(
         &self,
         headers: &HeaderMap,
         reward: &NamedReward,
-    ) -> Option<(Version, RewardIdentity)> {
+    ) -> Option<(Version, Option<RewardIdentity>)> {
         let key = self.accounts.identify(headers).ok()?.key?.key;
-        reward.after_promotion(self.apply_pin(&key, reward).other_generation()?)
+        let pin = self.apply_pin(&key, reward);
+        if let Some(generation) = pin.other_generation() {
+            return reward.after_promotion(generation).map(|(version, identity)| (version, Some(identity)));
+        }
+
+        // Its generation may only be asleep. A client that waits for it must not record the served one.
+        let is_unknown = key.is_pinned() && reward.main_backend().is_some() && pin.is_refused();
+        is_unknown.then(|| (Version { generation: 0, fingerprint: "".into() }, None))
     }
 }

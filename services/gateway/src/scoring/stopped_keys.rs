@@ -53,6 +53,13 @@ pub(crate) fn stopped_keys(accounts: &Accounts, rewards: &[Arc<NamedReward>]) ->
     stopped
 }
 
+impl AppliedPin<'_> {
+    /// Returns true if a call with the key is refused now.
+    pub(super) fn is_refused(&self) -> bool {
+        fit_of(self.accounts, self.key, self.reward, self.whole) != PinFit::Fits
+    }
+}
+
 fn fit_of(accounts: &Accounts, key: &ApiKey, reward: &NamedReward, whole: &NamedReward) -> PinFit {
     if (AppliedPin { accounts, key, reward, whole }).other_generation().is_some() {
         return PinFit::Fits;

@@ -118,6 +118,13 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     assert_eq!(lab.pinned_scores(), [old.clone(), old.clone(), old.clone()]);
     assert_eq!([&lab.unpinned, &lab.pinned[2]].map(|key| lab.model(0, key)["generation"].take()), [2, 1]);
 
+    // a job that waits for `wake` must not record the served weights for the scores of its key
+    assert_eq!(lab.models("sleep").status, Some(0));
+    until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
+    assert!(lab.pinned.iter().all(|key| lab.model(0, key)["fingerprint"] == ""));
+    assert_eq!(lab.models("wake").status, Some(0));
+    until("the keys get scores again", || lab.pinned_scores().iter().all(|scores| *scores == old));
+
     // a gateway that has never served these keys knows them from etcd
     lab.machines.gateways[1].process.signal("KILL");
     lab.machines.gateways[1].process.restart();

@@ -410,7 +410,7 @@ fn listed_model(request: &DialectRequest, account: Option<&Account>, model: &Nam
     let scoring = &request.state.scoring;
     let (listing, reward) = match scoring.pinned_version(&request.headers, model) {
         Some((Version { generation, fingerprint }, identity)) => {
-            (ModelListing { generation, fingerprint: fingerprint.to_string(), ..model.listing() }, Some(identity))
+            (ModelListing { generation, fingerprint: fingerprint.to_string(), ..model.listing() }, identity)
         }
         None => (model.listing(), model.identity()),
     };

@@ -69,7 +69,7 @@ impl ScoringService {
             return None;
         }
         let generation = self.apply_pin(&caller.key.as_ref()?.key, &options.reward).other_generation()?;
-        Some(Box::new(options.clone().with_pinned_generation(generation)))
+        (generation >= options.min_generation).then(|| Box::new(options.clone().with_pinned_generation(generation)))
     }
 
     /// Describes the reward that the key in these headers gets, unless that is the served one.

@@ -1,11 +1,12 @@
 //! Tests that a run with a pinned key keeps its reward while others change the weights at another gateway.
 
 use discovery::etcd_cluster::EtcdCluster;
+use proto::v1;
 use serde_json::{Value, json};
 
 use super::LONG_LEASE;
 use super::machines::{Machines, assert_fails, assert_prints, until};
-use crate::cluster::processes::MODEL;
+use crate::cluster::processes::{MODEL, dial};
 use crate::support::assay::{CommandOutput, assay};
 use crate::support::folder::ModelFolder;
 use crate::support::up::get;
@@ -73,6 +74,17 @@ impl Lab {
         scored.stdout.parse::<Value>().unwrap_or_default()["scores"].take()
     }
 
+    /// Sends a call whose `min_generation` is 2.
+    async fn call_for_generation_2(&self, key: &str) -> Result<(), tonic::Code> {
+        let items = vec![v1::Item::from(v1::item::Input::TokenIds(v1::TokenIds { ids: vec![10, 11] }))];
+        let options = Some(v1::Options { min_generation: 2, ..v1::Options::default() });
+        let mut request = tonic::Request::new(v1::ScoreRequest { items, options });
+        request.metadata_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
+
+        let mut client = dial(format!("http://{}", self.machines.gateways[0].address)).await.unwrap();
+        client.score(request).await.map(drop).map_err(|status| status.code())
+    }
+
     fn pinned_scores(&self) -> Vec<Value> {
         self.pinned.iter().map(|key| self.score(key)).collect()
     }
@@ -116,6 +128,8 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
 
     assert_ne!(lab.score(&lab.unpinned), old);
     assert_eq!(lab.pinned_scores(), [old.clone(), old.clone(), old.clone()]);
+    assert_eq!(lab.call_for_generation_2(&lab.pinned[0]).await, Err(tonic::Code::Unavailable));
+    assert_eq!(lab.call_for_generation_2(&lab.unpinned).await, Ok(()));
     assert_eq!([&lab.unpinned, &lab.pinned[2]].map(|key| lab.model(0, key)["generation"].take()), [2, 1]);
 
     // a job that waits for `wake` must not record the served weights for the scores of its key

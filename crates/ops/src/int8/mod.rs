@@ -29,6 +29,9 @@ pub(super) use self::rows::{Int8Rows, Int8Strips};
 pub(super) use self::weights::Int8Weights;
 pub use self::weights::int8_bytes;
 
+/// The raised bytes of each row of a strip, for one chunk of the depth. They have the order of the weights' bytes.
+type ByteChunk = [i32; crate::tile::STRIP_ROWS];
+
 /// The integer that the largest magnitude of a row or a column becomes.
 const MAX_INTEGER: i16 = 127;
 /// The number that is added to those of a row for a tile that needs unsigned bytes.

@@ -8,16 +8,13 @@ use collective::Activations;
 use pulp::{Simd, WithSimd};
 use rayon::prelude::*;
 
-use super::MAX_INTEGER;
 use super::kernel::Kernel;
 use super::rotation::rotate_rows;
 use super::weights::Int8Weights;
+use super::{ByteChunk, MAX_INTEGER};
 use crate::int16::{CHUNK_LEN, Int16Rows, RoundedStrip, RowStrips, Scaling, padded};
 use crate::tile::{STRIP_ROWS, UNROLL};
 use crate::{dispatch, vectorised};
-
-/// The raised bytes of each row of a strip, for one chunk of the depth. They have the order of the weights' bytes.
-pub(super) type ByteChunk = [i32; STRIP_ROWS];
 
 /// Rounded rows, of which the last ones have two terms.
 #[derive(Default)]

@@ -10,8 +10,7 @@ use std::arch::x86_64::{__m256i, __m512i};
 use pulp::Simd;
 use pulp::bytemuck::cast;
 
-use super::ROW_OFFSET;
-use super::rows::ByteChunk;
+use super::{ByteChunk, ROW_OFFSET};
 use crate::dispatch::Vectors;
 use crate::int16::{CHUNK_LEN, Scaling};
 use crate::prefetch::CacheLines;

@@ -220,6 +220,11 @@ fn check_pin_and_digest(pin: &str, digest: &str) {
     let refused = run(&format!("models load {} --digest {digest}", damaged.path_str())).unwrap_err();
     assert!(refused.contains(&format!("{}/{WEIGHTS} differs", damaged.path_str())), "{refused}");
     run(&format!("models load {} --promote", damaged.path_str())).unwrap();
+    for generation in [1, 2] {
+        // the pin holds while its weights are loaded
+        run(&score).unwrap();
+        run(&format!("models unload {generation} --force")).unwrap();
+    }
     let refused = run(&score).unwrap_err();
     assert!(refused.contains("is pinned"), "{refused}");
 }

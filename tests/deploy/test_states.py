@@ -500,7 +500,7 @@ def test_of_two_runs_under_one_key_only_the_hacked_one_is_flagged(tmp_path: Path
             hacked.result()
 
         def scores_by_run(gateway: Service) -> dict[str, int]:
-            runs = json.loads(cluster.get(gateway, "/api/status"))["named_runs"]
+            runs = json.loads(cluster.assay("status", "--json", gateway=gateway, key=cluster.team_key).stdout)["named_runs"]
             return {run["run_name"]: sum(point["spread"]["scores"] for point in run["curve"]) for run in runs}
 
         until(lambda: all(scores_by_run(each) == {"hacked": 480, "healthy": 320} for each in cluster.gateways))

@@ -100,7 +100,7 @@ mod released_program {
             ("qwen3", ""),
             ("qwen3", adapter.as_str()),
             ("language-model", "--judge pairwise"),
-            ("encoders/bert", "--score-label bad"),
+            ("encoders/bert", "--score-label bad --encoder-input pair"),
             ("encoders/deberta-v3", ""),
         ];
         for (model, flags) in cases {

@@ -7,6 +7,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use rayon::prelude::*;
+
 use super::{DeviceAddress, FillBuffer, Memory};
 use crate::error::Result;
 
@@ -17,8 +19,8 @@ pub(crate) type MemoryReader = Box<dyn Fn(DeviceAddress, &mut [u8]) -> Result<()
 pub(super) struct Original {
     reader: MemoryReader,
     memory: Arc<Memory>,
-    /// The checksum of each panel, by its offset in the matrix.
-    checksums: HashMap<usize, u32>,
+    /// The checksums of each panel, by its offset in the matrix.
+    checksums: HashMap<usize, Vec<u32>>,
 }
 
 /// The source of the panels of one matrix.
@@ -27,6 +29,13 @@ pub(super) enum PanelSource<'a> {
     /// The file, for a matrix that others may copy.
     FileFor(&'a mut Original),
     CopyOf(&'a Original),
+}
+
+/// Size of the parts of a panel whose checksums are computed in parallel.
+const CHECKSUM_BYTES: usize = 1 << 20;
+
+fn checksums(panel: &[u8]) -> Vec<u32> {
+    panel.par_chunks(CHECKSUM_BYTES).map(crc32fast::hash).collect()
 }
 
 // === impl Original ===
@@ -42,8 +51,8 @@ impl Original {
 
     /// Copies a panel to the host. Returns true if it is intact.
     fn copy(&self, offset: usize, panel: &mut [u8]) -> bool {
-        let Some(&checksum) = self.checksums.get(&offset) else { return false };
-        (self.reader)(self.memory.address() + offset, panel).is_ok() && crc32fast::hash(panel) == checksum
+        let Some(expected) = self.checksums.get(&offset) else { return false };
+        (self.reader)(self.memory.address() + offset, panel).is_ok() && checksums(panel) == *expected
     }
 }
 
@@ -60,7 +69,7 @@ impl PanelSource<'_> {
 
         read(panel)?;
         if let Self::FileFor(original) = self {
-            original.checksums.insert(offset, crc32fast::hash(panel));
+            original.checksums.insert(offset, checksums(panel));
         }
         Ok(())
     }

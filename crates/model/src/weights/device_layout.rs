@@ -109,7 +109,10 @@ impl Weights {
             let mut read = |to: &mut [u8]| {
                 is_read = true;
                 if update.is_none() && is_same_format(file_dtype, dtype) {
-                    return tensor.read_panel(slice, rows.start, to, |bytes| all_finite(file_dtype, bytes));
+                    // only one thread reads, and limits the speed of a load, so all threads share the check
+                    tensor.read_panel(slice, rows.start, to, |_| true)?;
+                    let is_finite = to.par_chunks(READ_BYTES).all(|chunk| all_finite(file_dtype, chunk));
+                    return if is_finite { Ok(()) } else { Err(tensor.not_finite()) };
                 }
 
                 panel.resize(rows.len() * file_row_bytes, 0);

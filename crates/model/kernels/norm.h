@@ -11,7 +11,7 @@
 template <class T>
 struct NormRow {
     static constexpr int SIZE = Pack<T>::SIZE;
-    static constexpr int CHUNKS = 48 / SIZE;  // maximum number of packs per thread: WIDEST_ROW in kernels.rs
+    static constexpr int CHUNKS = 48 / SIZE;  // maximum number of packs per thread: MAX_HIDDEN in kernels.rs
 
     const NormArgs& args;
     int64_t row;

@@ -84,8 +84,10 @@ impl ScoringService {
             return reward.after_promotion(generation).map(|(version, identity)| (version, Some(identity)));
         }
 
-        // Its generation may only be asleep. A client that waits for it must not record the served one.
+        // Its generation may only be asleep. A client that waits for it must not record the served one, but it
+        // needs the parts to prepare its rows.
         let is_unknown = key.is_pinned() && reward.main_backend().is_some() && pin.is_refused();
-        is_unknown.then(|| (Version { generation: 0, fingerprint: "".into() }, None))
+        let identity = || reward.identity().map(|identity| identity.with_weights(""));
+        is_unknown.then(|| (Version { generation: 0, fingerprint: "".into() }, identity()))
     }
 }

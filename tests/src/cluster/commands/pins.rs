@@ -135,7 +135,11 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     // a job that waits for `wake` must not record the served weights for the scores of its key
     assert_eq!(lab.models("sleep").status, Some(0));
     until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
-    assert!(lab.pinned.iter().all(|key| lab.model(0, key)["fingerprint"] == ""));
+    for model in lab.pinned.iter().map(|key| lab.model(0, key)) {
+        assert_eq!(model["fingerprint"], "");
+        let inputs = model["reward"]["inputs"].as_object().expect("the rest of the reward is still described");
+        assert!(!inputs.contains_key("fingerprint"), "{model}");
+    }
     assert_eq!(lab.models("wake").status, Some(0));
     until("the keys get scores again", || lab.pinned_scores().iter().all(|scores| *scores == old));
 

@@ -42,7 +42,7 @@ pub use self::items::to_items;
 pub use self::output_lock::OutputLock;
 pub use self::part::{InputPart, RowRange};
 pub use self::resume::{ChangedField, first_changed_field, upgrade_fingerprint, warn_of_mixed_readers};
-pub use self::row::{JobRow, ScoreOutcome, ScoredRow, part_scores};
+pub use self::row::{JobRow, ScoreOutcome, ScoredRow, TEMPORARY_STATUSES, part_scores};
 pub use self::sample::starts_with_sample;
 pub use self::score_file::{
     Finding, Findings, FinishedFile, FinishedRun, JoinedInput, Occurrences, RowResults, ScoreFile, ScoreHeader,

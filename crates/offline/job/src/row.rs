@@ -8,7 +8,7 @@ use proto::v1::{PartScore, Status};
 use records::Row;
 
 /// The failures whose reason may be gone in the next run.
-pub(crate) const TEMPORARY_STATUSES: [Status; 2] = [Status::Unavailable, Status::DeadlineExceeded];
+pub const TEMPORARY_STATUSES: [Status; 2] = [Status::Unavailable, Status::DeadlineExceeded];
 
 /// A row to score.
 #[derive(Debug)]

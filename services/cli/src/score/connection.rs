@@ -135,6 +135,18 @@ impl ConnectionPlan {
         self
     }
 
+    /// Returns a plan for a second connection to the same gateways; `None` if the model runs in this process.
+    pub(super) fn clone_remote(&self) -> Option<Self> {
+        let PlannedSource::Remote(endpoints) = &self.source else { return None };
+        Some(Self {
+            reward_files: self.reward_files.clone(),
+            check_columns: self.check_columns.clone(),
+            options: self.options.clone(),
+            source: PlannedSource::Remote(endpoints.clone()),
+            ..*self
+        })
+    }
+
     /// Returns the kind of values that the model computes.
     pub(super) fn output(&self) -> v1::Output {
         if self.options.features { v1::Output::Features } else { v1::Output::Score }

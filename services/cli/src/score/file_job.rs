@@ -22,7 +22,7 @@ use proto::v1::Model;
 use super::connection::{ConnectionPlan, ScoreConnection};
 use super::input::{JobInput, ReadProgress, text_bytes};
 use super::progress::Progress;
-use super::{STANDARD_STREAM, findings};
+use super::{STANDARD_STREAM, findings, first_row};
 use crate::screen;
 
 /// The files that a job writes.
@@ -152,8 +152,7 @@ impl FileJob {
         let ConnectionPlan { created: load_start, max_length, .. } = plan;
         let check_columns = plan.check_columns.clone();
         let accepts_mixed_versions = plan.accepts_mixed_versions();
-        let (client, mut connection) = plan.connect().await?;
-        check(&client)?;
+        let (client, mut connection) = files.connect(plan, check).await?;
         let model = client.model().clone();
 
         let fingerprint = if accepts_mixed_versions { "" } else { &model.fingerprint };
@@ -182,6 +181,28 @@ impl FileJob {
 // === impl JobFiles ===
 
 impl JobFiles {
+    /// Connects to the model, unless `check` refuses it. Waits for the fingerprint if a later run may need it.
+    async fn connect(
+        &self,
+        plan: ConnectionPlan,
+        check: impl FnOnce(&Client) -> Result<()>,
+    ) -> Result<(Client, ScoreConnection)> {
+        let needs_weights =
+            self.scores.is_resumable() && self.input.files().is_some() && !plan.accepts_mixed_versions();
+        let second_plan = plan.clone_remote();
+        let (client, mut connection) = plan.connect().await?;
+        check(&client)?;
+
+        if needs_weights
+            && client.model().fingerprint.is_empty()
+            && let Some(second_plan) = second_plan
+        {
+            first_row::wait_for_answer(&self.input, client, &mut connection).await?;
+            return second_plan.connect().await;
+        }
+        Ok((client, connection))
+    }
+
     /// Checks the input against the model. Returns the header of the scores, if they can be resumed.
     fn prepare(
         &mut self,

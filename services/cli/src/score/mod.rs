@@ -16,6 +16,7 @@ mod connection;
 mod empty;
 mod file_job;
 pub(crate) mod findings;
+mod first_row;
 mod hints;
 mod input;
 mod local_cluster;

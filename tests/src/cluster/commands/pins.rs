@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::LONG_LEASE;
 use super::machines::{Machines, assert_fails, assert_prints, until};
 use crate::cluster::processes::{MODEL, dial};
-use crate::support::assay::{CommandOutput, assay};
+use crate::support::assay::{CommandOutput, assay, command};
 use crate::support::folder::ModelFolder;
 use crate::support::up::get;
 
@@ -22,6 +22,7 @@ struct Lab {
 }
 
 const PINS: [&str; 3] = ["generation", "fingerprint", "reward-digest"];
+const ROW: &str = r#"{"prompt": "12 - 4?", "response": "8"}"#;
 
 impl Lab {
     fn start(etcd: &EtcdCluster) -> Self {
@@ -61,6 +62,11 @@ impl Lab {
         serde_json::from_str::<Value>(body).unwrap_or_default()["models"][0].take()
     }
 
+    fn status(&self, gateway: usize) -> String {
+        let address = &self.machines.gateways[gateway].address;
+        run(&format!("status --json --endpoint {address} --api-key {}", self.operator), "").stdout
+    }
+
     fn models(&self, arguments: &str) -> CommandOutput {
         let address = &self.machines.gateways[1].address;
         run(&format!("models {arguments} --endpoint {address} --api-key {}", self.operator), "")
@@ -69,8 +75,7 @@ impl Lab {
     /// Returns the scores of a row; null if the key gets none.
     fn score(&self, key: &str) -> Value {
         let address = &self.machines.gateways[0].address;
-        let row = r#"{"prompt": "12 - 4?", "response": "8"}"#;
-        let scored = run(&format!("score --endpoint {address} --api-key {key} --retry-for 1ms"), row);
+        let scored = run(&format!("score --endpoint {address} --api-key {key} --retry-for 1ms"), ROW);
         scored.stdout.parse::<Value>().unwrap_or_default()["scores"].take()
     }
 
@@ -91,9 +96,7 @@ impl Lab {
 
     /// Waits until the operator's gateway knows this number of runs.
     fn until_shared(&self, runs: usize) {
-        let line =
-            format!("status --json --endpoint {} --api-key {}", self.machines.gateways[1].address, self.operator);
-        until("the runs are shared", || run(&line, "").stdout.matches("\"updated_at\"").count() == runs);
+        until("the runs are shared", || self.status(1).matches("\"updated_at\"").count() == runs);
     }
 }
 
@@ -152,6 +155,38 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
 
     assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
     assert!(lab.pinned_scores().iter().all(|scores| !scores[0].is_number()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clears_nothing() {
+    let etcd = EtcdCluster::start(1).await;
+    let lab = Lab::start(&etcd);
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
+    let folder = lab.folder.path();
+    std::fs::write(folder.join("rows"), ROW).unwrap();
+    let job = |output: &str| {
+        let (address, key, folder) = (&lab.machines.gateways[0].address, &lab.pinned[1], folder.display());
+        format!(
+            "score --endpoint {address} --api-key {key} --skip-finished --input {folder}/rows --output {folder}/{output}"
+        )
+    };
+    assert_prints(&run(&job("before"), ""), "");
+    let scores = std::fs::read(folder.join("before")).unwrap();
+
+    assert_eq!(lab.models("sleep").status, Some(0));
+    until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
+    let mut waiting = command(&Vec::from_iter(job("during").split(' '))).spawn().unwrap();
+    until("the job waits", || lab.status(0).contains("a key is pinned to other weights"));
+
+    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the job has not begun: the key fingerprint is pinned");
+    assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
+
+    assert_eq!(lab.models("wake").status, Some(0));
+    assert!(waiting.wait().unwrap().success());
+
+    assert_eq!(std::fs::read(folder.join("during")).unwrap(), scores);
+    assert_notes(&run(&job("during"), ""), &["is finished"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -80,7 +80,7 @@ check: tidy ## tidy, clippy, and the quick tests of crates changed since main, o
 submit: tidy ## answer "will CI pass?" without the slow tests: tidy, lint and test
 	@$(MAKE) --no-print-directory --keep-going --assume-old=tidy lint test
 
-lint: tidy ## tidy, lints, licenses, and changed CUDA kernels through nvcc
+lint: tidy ## tidy, lints, licenses, and the CUDA kernels through nvcc
 	@scripts/deps.sh build test lint
 	@scripts/lint.sh
 

@@ -20,7 +20,7 @@ changed_crates() { # revision
         case $path in
             proto/*) echo crates/proto ;;
             Cargo.*) git ls-files {crates,services}/'*Cargo.toml' | xargs -n 1 dirname ;;
-            tests/cudarc/* | tests/hf-hub/*) continue ;; # outside of the workspace
+            tests/hf-hub/*) continue ;; # outside of the workspace
         esac
         while [[ $path == */* ]]; do
             path=${path%/*}

@@ -24,8 +24,7 @@ ruff check --quiet --isolated --select E9,F --exclude clients --per-file-ignores
 mypy --strict --ignore-missing-imports tests/kube tests/benches/judges tests/benches/score tests/src/cluster/run tests/benches/scripts/bench-{encoder,fit,select,train}.py scripts/known-answers.py
 mypy --strict --ignore-missing-imports scripts/docs tests/docs tests/engines tests/grpc tests/tidy tests/install/loops.py scripts/report.py tests/benches/start deploy/licenses.py tests/slurm
 mypy --strict --ignore-missing-imports --follow-imports silent tests/deploy/{cluster,test_first_call,test_openapi,test_states}.py tests/trainers/{load_results,run_export}.py
-mypy --strict --ignore-missing-imports tests/gpu/command
-MYPYPATH=tests/gpu/ptx mypy --strict tests/cudarc
+mypy --strict --ignore-missing-imports tests/gpu/abi.py tests/gpu/command
 MYPYPATH=clients/python/src mypy --strict --ignore-missing-imports tests/ray tests/benches/scripts/bench-{client,feed,step,waits}.py tests/long-step/long_step.py tests/src/compatibility/releases/released_clients.py
 cd clients/python
 ruff format --quiet --check

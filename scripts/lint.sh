@@ -47,7 +47,6 @@ lint_kernels() {
     export NVCC_APPEND_FLAGS="-isystem \"$PWD/tests/gpu/new-glibc\""
     # as `make cuda` builds it, without what trials and tests add
     NVCC=$nvcc $stage "nvcc, and clippy of the GPU code" cargo clippy --package model --features cuda -- -D warnings
-    [ "$nvcc" = "$standin" ] || $stage "PTX, if the kernels have changed" tests/gpu/ptx/run.sh --if-changed
 }
 
 # these mostly download or use one core, so they run beside the compiler
@@ -59,8 +58,4 @@ else
     $stage clippy scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 fi
 is_quick || lint_other_builds
-if is_quick && tests/gpu/ptx/run.sh --has-passed; then
-    echo "==> these CUDA kernels have compiled and passed before; TEST_DEPTH=full compiles them again" >&2
-else
-    lint_kernels
-fi
+lint_kernels

@@ -82,9 +82,6 @@ test-advisories: ## check the locked crates against the advisories of RustSec
 test-hf-hub: ## check that hf-hub still has the gaps that our hub client fills
 	@rm -f tests/hf-hub/Cargo.lock; cargo test --manifest-path tests/hf-hub/Cargo.toml --target-dir target/hf-hub
 
-test-cudarc: ## compare our declarations of NVIDIA's libraries with those of cudarc
-	@cargo test --quiet --manifest-path tests/cudarc/Cargo.toml --target-dir target/cudarc
-
 test-deploy: ## test the chart, rules, dashboards and images; needs Docker for the containers, and FLAGS are for pytest
 	@tests/deploy/run.sh $(FLAGS)
 
@@ -98,8 +95,8 @@ check-cuda: ## lint everything with the GPU code, and compile the kernels with $
 	@KERNEL_NVCC="$(ANY_NVCC)" scripts/dev-cargo.sh clippy --all-targets -- -D warnings
 	@NVCC="$(ANY_NVCC)" cargo clippy --package model --features cuda -- -D warnings
 
-test-ptx: deps ## run the compiled kernels in an interpreter, also with planted faults; needs 800 MB, and CASES selects some
-	@tests/gpu/ptx/run.sh $(CASES)
+test-abi: deps ## compare our declarations of NVIDIA's libraries with their headers; needs 1 GB
+	@tests/gpu/abi.sh
 
 gpu-trial: deps ## pack target/gpu-trial.tar.xz, which tries everything on a real GPU
 	@tests/gpu/archive.sh

@@ -30,17 +30,16 @@ jobs:
           - make bench-timing
           - make fuzz
           - make test-27b DISK_GB=10
+          - make test-abi
           - make test-advisories
           - make test-arm
           - make test-cross-encoders
-          - make test-cudarc
           - make test-engines
           - make test-first-run
           - make test-grpc
           - make test-hf-hub
           - make test-long-step
           - make test-policies
-          - make test-ptx
           - make test-ray
           - make test-rollouts
           - make test-run

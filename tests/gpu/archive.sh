@@ -19,7 +19,7 @@ trap 'rm -rf "$folder"' EXIT
 mkdir -p "$folder"/gpu-trial/{command,golden}
 strip -o "$folder/gpu-trial/gpu" "$binary"
 strip -o "$folder/gpu-trial/assay" "$assay"
-cp tests/gpu/*.py LICENSE NOTICE "$folder/gpu-trial/"
+cp tests/gpu/{run,report,work,hugging_face}.py LICENSE NOTICE "$folder/gpu-trial/"
 cp tests/gpu/command/*.py "$folder/gpu-trial/command/"
 if [ "${1:-}" = --release ]; then
     deploy/licenses.py

@@ -43,7 +43,9 @@ enum Result {
     LAUNCH_FAILED = 719, UNSUPPORTED_PTX_VERSION = 222,
 };
 
-constexpr size_t ALIGNMENT = 256, PLAIN_SHARED = 48 << 10, MOST_SHARED = 227 << 10, TURING_SHARED = 64 << 10;
+constexpr size_t ALIGNMENT = 256, PLAIN_SHARED = 48 << 10, TURING_SHARED = 64 << 10;
+// The shared memory of a block on an L40S. No later GPU than Turing has less, and they all get the same kernels.
+constexpr size_t MOST_SHARED = 99 << 10;
 constexpr unsigned char UNSET = 0xff, BEYOND = 0xa5;
 constexpr auto BUS = std::chrono::microseconds(300);  // delay of a copy from or to pinned memory
 

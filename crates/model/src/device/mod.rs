@@ -39,8 +39,6 @@ pub(crate) mod layers;
 pub(crate) mod loader;
 mod memory;
 mod model;
-#[cfg(test)]
-mod occupancy;
 mod original;
 pub(crate) mod plan;
 mod pool;

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-CRATES = Path(__file__).resolve().parents[3] / "crates"
+CRATES = Path(__file__).resolve().parents[2] / "crates"
 
 
 @dataclass(frozen=True)

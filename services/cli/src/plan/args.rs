@@ -32,7 +32,7 @@ use crate::settings::OutputKind;
 ///     TOKENS/S  as clients count them: a prompt counts once for each response
 ///     BUSY      the load as a share of the speed
 ///     PRICE     of all GPUs, idle or not; without --rate they count as always busy
-///     SPEED     estimated: 60 % of the roofline, which adds up the times of operations, memory
+///     SPEED     estimated: 65 % of the roofline, which adds up the times of operations, memory
 ///               traffic and transfers; measured: from --bench; scaled: that, times the ratio
 ///               of the two layouts' rooflines
 ///     LACKS     the memory or the GPUs that are missing for this row

@@ -96,8 +96,8 @@ pub(super) enum Basis {
     Estimated,
 }
 
-/// The speed to assume without a measurement.
-pub(super) const ASSUMED_SPEED: Speed = Speed { share: 0.6, measured_with: None };
+/// The speed to assume without a measurement: about that of an H200 (docs/bench.md).
+pub(super) const ASSUMED_SPEED: Speed = Speed { share: 0.65, measured_with: None };
 
 /// Maximum GiB that CUDA and its libraries allocate before a shard queries the free memory.
 pub(super) const CUDA_OVERHEAD_GIB: f64 = 1.0;

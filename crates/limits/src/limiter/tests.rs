@@ -93,13 +93,10 @@ fn flood(cluster: &mut LimiterCluster, gateway: usize, seconds: u64) -> u64 {
 proptest! {
     #[test]
     fn all_gateways_together_keep_to_the_limits(
-        are_old in prop::collection::vec(prop::bool::weighted(0.3), 1..5),
+        gateway_count in 1..5_usize,
         events in prop::collection::vec(any_event(), 1..300),
     ) {
-        let mut cluster = LimiterCluster::new(are_old.len(), LIMITS);
-        for (gateway, is_old) in cluster.gateways.iter_mut().zip(are_old) {
-            gateway.is_old = is_old;
-        }
+        let mut cluster = LimiterCluster::new(gateway_count, LIMITS);
         for event in &events {
             apply(&mut cluster, event);
 

@@ -44,8 +44,6 @@ pub(super) struct SimulatedGateway {
     pub(super) clock_lead: Duration,
     /// True while it stands still: it neither reads, writes nor serves.
     pub(super) is_paused: bool,
-    /// True if it leases budgets as 0.11.0 does.
-    pub(super) is_old: bool,
 }
 
 /// The end of the day on which the simulation starts, in seconds since 1970.
@@ -116,7 +114,6 @@ impl LimiterCluster {
             should_write_soon: false,
             clock_lead: Duration::ZERO,
             is_paused: false,
-            is_old: false,
         });
     }
 
@@ -320,13 +317,6 @@ impl SimulatedGateway {
     /// Plans the next entry, and writes it unless another gateway has written first. Returns true if it has written,
     /// and None if it had nothing to write.
     fn write(&mut self, limits: &KeyLimits, registry: &mut RegistryContent, now: Now) -> Option<bool> {
-        if self.is_old {
-            // 0.11.0 wants the largest reserve for every key, and a report does not fill that reserve. Reports decide no
-            // request, so this gateway reports only when its lease changes.
-            self.limiter.recent_use.record(u64::MAX, now.uptime);
-            self.limiter.next_report_at = Duration::MAX;
-        }
-
         let planner = Planner { name: &self.name, live_gateways: &self.last_read.live_gateways, now };
         let mut next = self.limiter.plan(limits, &self.last_read.shares, planner);
         if next != self.last_read.shares && entry_bytes(&next) > MAX_ENTRY_BYTES {

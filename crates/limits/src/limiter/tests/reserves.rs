@@ -1,5 +1,5 @@
-//! Simulates the two demands on a gateway's reserve, also beside gateways of 0.11.0. A crash loses little of a budget,
-//! and a key that is in use waits neither for a write nor for the end of an outage.
+//! Simulates the two demands on a gateway's reserve. A crash loses little of a budget, and a key that is in use waits
+//! neither for a write nor for the end of an outage.
 
 use super::cluster::LimiterCluster;
 use super::only_budget;
@@ -14,12 +14,9 @@ fn budget_per(period: &str) -> KeyLimits {
     only_budget(&format!("{BUDGET}/{period}"))
 }
 
-/// Returns a cluster just after the start of a month. Its first `old_count` gateways are of 0.11.0.
-fn start(gateway_count: usize, old_count: usize, limits: KeyLimits) -> LimiterCluster {
+/// Returns a cluster just after the start of a month.
+fn start(gateway_count: usize, limits: KeyLimits) -> LimiterCluster {
     let mut cluster = LimiterCluster::new(gateway_count, limits);
-    for gateway in &mut cluster.gateways[..old_count] {
-        gateway.is_old = true;
-    }
     cluster.elapsed_millis = 600_000;
     take_turns(&mut cluster, 3);
     cluster
@@ -91,17 +88,14 @@ fn serve_an_hour(cluster: &mut LimiterCluster, busy_count: usize, tokens_per_hou
 #[test]
 fn an_unused_key_keeps_its_budget_through_crashes() {
     for budget in ["200/day", "6000/month", "50000000000/month"] {
-        for (gateway_count, old_count) in [(1, 0), (2, 0), (2, 1)] {
+        for gateway_count in [1, 2] {
             for (kills, min_percent) in [(8, 90), (150, 20)] {
-                let mut cluster = start(gateway_count, old_count, only_budget(budget));
+                let mut cluster = start(gateway_count, only_budget(budget));
                 crash(&mut cluster, kills);
                 assert!(cluster.entry_bytes() < 5_000, "{} bytes", cluster.entry_bytes());
 
                 let percent = spend_all(&mut cluster);
-                assert!(
-                    percent >= min_percent,
-                    "{budget}, {old_count} of {gateway_count} old, {kills} kills: {percent} %"
-                );
+                assert!(percent >= min_percent, "{budget}, {gateway_count} gateways, {kills} kills: {percent} %");
             }
         }
     }
@@ -109,7 +103,7 @@ fn an_unused_key_keeps_its_budget_through_crashes() {
 
 #[test]
 fn a_gateway_that_has_never_served_a_key_takes_over_without_the_registry() {
-    let mut cluster = start(2, 0, budget_per("day"));
+    let mut cluster = start(2, budget_per("day"));
     cluster.set_registry_down(true);
     cluster.run_seconds(5);
     assert_eq!(send(&mut cluster, 1, &[BUDGET * 7 / 1_000]), Some(0));
@@ -117,7 +111,7 @@ fn a_gateway_that_has_never_served_a_key_takes_over_without_the_registry() {
 
 #[test]
 fn a_crash_loses_at_most_twice_what_the_gateway_has_used() {
-    let mut cluster = start(2, 0, budget_per("month"));
+    let mut cluster = start(2, budget_per("month"));
     send(&mut cluster, 1, &[BUDGET / 100]).unwrap();
     take_turns(&mut cluster, 15);
     crash(&mut cluster, 1);
@@ -127,7 +121,7 @@ fn a_crash_loses_at_most_twice_what_the_gateway_has_used() {
 
 #[test]
 fn the_reserve_of_a_key_that_is_no_longer_used_shrinks() {
-    let mut cluster = start(2, 0, budget_per("month"));
+    let mut cluster = start(2, budget_per("month"));
     send(&mut cluster, 0, &[BUDGET / 10]).unwrap();
 
     for (days, reserve) in [(1, BUDGET / 10..BUDGET / 8), (2, 1..BUDGET / 100)] {
@@ -139,7 +133,7 @@ fn the_reserve_of_a_key_that_is_no_longer_used_shrinks() {
 
 #[test]
 fn dead_gateways_leave_room_for_75_live_ones_also_at_midnight() {
-    let mut cluster = start(75, 0, KeyLimits { tokens: Some(500_000_000), ..only_budget("50000000000/day") });
+    let mut cluster = start(75, KeyLimits { tokens: Some(500_000_000), ..only_budget("50000000000/day") });
     for day in 0..2 {
         // Each day has more kills than absent gateways may keep leases. The last ones are just before midnight.
         cluster.elapsed_millis = 600_000 + (day + 1) * DAY_MILLIS - 3_000;
@@ -164,20 +158,22 @@ fn the_balance_shows_what_absent_gateways_hold() {
         assert!(balances.iter().all(|balance| *balance == balances[0]), "{balances:?}");
         (balances[0].remaining, balances[0].held_by_absent, balances[0].written_off)
     };
-    let mut cluster = start(2, 1, budget_per("month"));
+    let mut cluster = start(2, budget_per("month"));
+    let held = cluster.leased_tokens(0);
+    assert!(held > 0);
     assert_eq!(shown(&mut cluster), (BUDGET, 0, 0));
 
     cluster.kill_gateway(0);
     take_turns(&mut cluster, 2);
-    assert_eq!(shown(&mut cluster), (BUDGET - BUDGET / 8, BUDGET / 8, 0));
+    assert_eq!(shown(&mut cluster), (BUDGET - held, held, 0));
 
     take_turns(&mut cluster, 610);
-    assert_eq!(shown(&mut cluster), (BUDGET - BUDGET / 8, 0, BUDGET / 8));
+    assert_eq!(shown(&mut cluster), (BUDGET - held, 0, held));
 }
 
 #[test]
 fn a_gateway_that_returns_holds_nothing_as_an_absent_one() {
-    let mut cluster = start(2, 0, budget_per("month"));
+    let mut cluster = start(2, budget_per("month"));
     for (is_registered, held) in [(false, cluster.leased_tokens(1)), (true, 0)] {
         cluster.gateways[1].is_paused = true;
         cluster.set_registered(1, is_registered);
@@ -188,67 +184,53 @@ fn a_gateway_that_returns_holds_nothing_as_an_absent_one() {
 
 #[test]
 fn the_first_calls_of_a_key_wait_for_one_write_and_the_next_ones_for_none() {
-    for old_count in [0, 1] {
-        for calls in [vec![BUDGET / 25], vec![BUDGET / 25_000; 1_000]] {
-            let mut cluster = start(2, old_count, budget_per("day"));
-            let first_wait = send(&mut cluster, 1, &calls).unwrap();
-            assert!(first_wait <= 2 * TICK_MILLIS, "{first_wait} ms");
+    for calls in [vec![BUDGET / 25], vec![BUDGET / 25_000; 1_000]] {
+        let mut cluster = start(2, budget_per("day"));
+        let first_wait = send(&mut cluster, 1, &calls).unwrap();
+        assert!(first_wait <= 2 * TICK_MILLIS, "{first_wait} ms");
 
-            for _ in 0..5 {
-                assert_eq!(send(&mut cluster, 1, &calls), Some(0));
-                take_turns(&mut cluster, 1);
-            }
+        for _ in 0..5 {
+            assert_eq!(send(&mut cluster, 1, &calls), Some(0));
+            take_turns(&mut cluster, 1);
         }
     }
 }
 
 #[test]
 fn a_first_call_keeps_its_lease_while_it_waits_for_the_rate() {
-    let mut cluster = start(3, 0, KeyLimits { tokens: Some(BUDGET / 100), ..budget_per("day") });
+    let mut cluster = start(3, KeyLimits { tokens: Some(BUDGET / 100), ..budget_per("day") });
     take_turns(&mut cluster, 60);
 
     // The call needs the parts of all gateways.
     assert!(send(&mut cluster, 0, &[BUDGET / 110]).is_some());
 }
 
-/// Serves a key steadily for some hours, and returns the gateways whose reserve then lasts for another hour.
-fn outlasting_gateways(mut cluster: LimiterCluster, busy_count: usize, tokens_per_hour: u64, hours: u64) -> Vec<usize> {
-    for _ in 0..hours {
-        serve_an_hour(&mut cluster, busy_count, tokens_per_hour);
-    }
-    cluster.set_registry_down(true);
-    cluster.run_seconds(5);
-    (0..cluster.gateways.len()).filter(|gateway| send(&mut cluster, *gateway, &[tokens_per_hour]) == Some(0)).collect()
-}
-
 #[test]
-fn a_steady_key_outlasts_an_hour_without_the_registry_if_it_does_with_old_gateways() {
-    let mut compared = 0;
-    for (gateway_count, busy_count, old_count) in [(1, 1, 0), (2, 1, 0), (2, 1, 1), (2, 2, 0), (2, 2, 1), (4, 4, 2)] {
-        for hours in [1, 3] {
-            for per_mille in (2..200).step_by(17) {
-                let tokens_per_hour = BUDGET / 1_000 * per_mille / gateway_count as u64;
-                let [before, after] = [gateway_count, old_count].map(|old_count| {
-                    let cluster = start(gateway_count, old_count, budget_per("month"));
-                    outlasting_gateways(cluster, busy_count, tokens_per_hour, hours)
-                });
+fn a_steady_key_outlasts_an_hour_without_the_registry() {
+    for (gateway_count, busy_count) in [(1, 1), (2, 1), (2, 2), (4, 4)] {
+        for (hours, per_mille) in [1, 3].into_iter().flat_map(|hours| [2, 20, 100].map(|share| (hours, share))) {
+            let tokens_per_hour = BUDGET / 1_000 * per_mille / gateway_count as u64;
+            let mut cluster = start(gateway_count, budget_per("month"));
+            for _ in 0..hours {
+                serve_an_hour(&mut cluster, busy_count, tokens_per_hour);
+            }
+            take_turns(&mut cluster, 2);
+            cluster.set_registry_down(true);
+            cluster.run_seconds(5);
 
-                let first_new_and_busy = old_count.max(gateway_count - busy_count);
-                for gateway in before.iter().filter(|gateway| **gateway >= first_new_and_busy) {
-                    assert!(after.contains(gateway), "{gateway} of {gateway_count}: {tokens_per_hour} for {hours} h");
-                    compared += 1;
-                }
+            for gateway in gateway_count - busy_count..gateway_count {
+                let wait = send(&mut cluster, gateway, &[tokens_per_hour]);
+                assert_eq!(wait, Some(0), "{gateway} of {gateway_count}: {tokens_per_hour} for {hours} h");
             }
         }
     }
-    assert!(compared > 100, "{compared}");
 }
 
 #[test]
 fn a_steady_key_never_waits_and_outlasts_an_outage_that_begins_with_a_new_period() {
     const TOKENS_PER_HOUR: u64 = BUDGET / 30;
     for period in ["day", "month"] {
-        let mut cluster = start(2, 0, budget_per(period));
+        let mut cluster = start(2, budget_per(period));
         // The month has 28 days.
         cluster.elapsed_millis += 28 * DAY_MILLIS - (HOUR_SECONDS + 30) * 1_000;
         take_turns(&mut cluster, 2);

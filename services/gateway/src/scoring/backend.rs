@@ -98,6 +98,17 @@ impl Backend {
         Err(Problem::new(ProblemCode::Unavailable, message))
     }
 
+    /// Waits until a replica is ready.
+    pub(super) async fn wait_for_replica(&self, deadline: Instant) -> Result<(), Problem> {
+        let mut changes = self.runner.watcher().changes();
+        _ = timeout_at(deadline, changes.wait_for(|serving| serving.ready > 0)).await;
+
+        match self.explain_outage().await {
+            Some(reason) => Err(Problem::new(ProblemCode::Unavailable, reason)),
+            None => Ok(()),
+        }
+    }
+
     /// Waits until no replica has been ready for this time, and returns the reason.
     pub(super) async fn wait_for_outage(&self, limit: Duration) -> Option<Problem> {
         let mut changes = self.runner.watcher().changes();

@@ -8,8 +8,10 @@ use runtime::axum::http::HeaderMap;
 
 use super::ScoringService;
 use super::caller::Caller;
+use super::lane::CallLane;
 use super::named_reward::NamedReward;
 use super::options::CallOptions;
+use crate::problem::Problem;
 use crate::tenants::{Accounts, ApiKey, ServedWeights};
 
 /// The pin of a key, applied to one reward.
@@ -61,6 +63,26 @@ impl AppliedPin<'_> {
 impl ScoringService {
     pub(crate) fn apply_pin<'a>(&'a self, key: &'a ApiKey, reward: &'a NamedReward) -> AppliedPin<'a> {
         AppliedPin { accounts: &self.accounts, key, reward, whole: self.whole_of(reward) }
+    }
+
+    /// Waits out a sleep or an outage before a pin refuses a call. Only ready replicas tell which generations are loaded.
+    pub(super) async fn wait_to_apply_pin(
+        &self,
+        caller: &Caller,
+        reward: &NamedReward,
+        lane: &CallLane,
+    ) -> Result<(), Problem> {
+        if let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key)
+            && key.is_pinned()
+            && let Some(backend) = reward.main_backend()
+            && backend.runner.serving().ready == 0
+            && self.apply_pin(key, reward).is_refused()
+        {
+            // later rows may not need these weights
+            lane.release_turn();
+            backend.wait_for_replica(caller.deadline).await?;
+        }
+        Ok(())
     }
 
     /// Returns the options of a call whose key is pinned to another loaded generation than the served one.

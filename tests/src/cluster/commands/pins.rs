@@ -177,9 +177,7 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
     assert_eq!(lab.models("sleep").status, Some(0));
     until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
     let mut waiting = command(&Vec::from_iter(job("during").split(' '))).spawn().unwrap();
-    until("the job waits", || lab.status(0).contains("a key is pinned to other weights"));
-
-    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the job has not begun: the key fingerprint is pinned");
+    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the model is asleep");
     assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
 
     assert_eq!(lab.models("wake").status, Some(0));
@@ -187,6 +185,10 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
 
     assert_eq!(std::fs::read(folder.join("during")).unwrap(), scores);
     assert_notes(&run(&job("during"), ""), &["is finished"]);
+
+    assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
+    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the job has not begun: the key fingerprint is pinned");
+    assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
 }
 
 #[tokio::test(flavor = "multi_thread")]

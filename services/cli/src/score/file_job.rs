@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use job::{
     FinishedRun, InputRow, JoinedInput, RowRange, RowSink, ScoreFile, ScoreHeader, ScoreManifest, ScoreSettings,
@@ -198,7 +198,14 @@ impl JobFiles {
             && let Some(second_plan) = second_plan
         {
             first_row::wait_for_answer(&self.input, client, &mut connection).await?;
-            return second_plan.connect().await;
+            let (client, connection) = second_plan.connect().await?;
+
+            // the row may have been invalid, or this may be another gateway
+            let keeps_finished = matches!(self.manifest, ManifestUse::SkipFinished | ManifestUse::KeepFinished);
+            if client.model().fingerprint.is_empty() && keeps_finished && self.scores.is_finished() {
+                bail!("the finished output cannot be compared with the weights yet: try again when a replica is ready");
+            }
+            return Ok((client, connection));
         }
         Ok((client, connection))
     }

@@ -232,6 +232,11 @@ impl ScoreFile {
         manifest.write(&self.path)
     }
 
+    /// Returns true if an earlier run has finished the output.
+    pub fn is_finished(&self) -> bool {
+        ScoreManifest::read(&self.path).is_some()
+    }
+
     /// Refuses to replace a finished output that has other scores than a run with this header would write.
     ///
     /// # Errors

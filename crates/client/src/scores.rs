@@ -264,7 +264,7 @@ impl<T> Scores<T> {
         Ok(())
     }
 
-    /// Checks that a result has the requested output, and that its version is that of the first score.
+    /// Checks that a result has the requested output, and that its fingerprint is that of the first score.
     fn check_result(&mut self, result: &Result<Score, ScoreFailure>) -> Result<(), Error> {
         let endpoint = || self.active.as_ref().map(|active| active.gateway.connection.name.clone()).unwrap_or_default();
         let is_other_output = match result {
@@ -278,7 +278,8 @@ impl<T> Scores<T> {
         let Ok(score) = result else { return Ok(()) };
         let (generation, fingerprint) =
             self.version.get_or_insert_with(|| (score.generation, score.fingerprint.clone()));
-        if self.options.mixed_versions || (*generation, &*fingerprint) == (score.generation, &score.fingerprint) {
+        // two generations can have the same weights
+        if self.options.mixed_versions || *fingerprint == score.fingerprint {
             return Ok(());
         }
 

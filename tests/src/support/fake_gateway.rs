@@ -48,7 +48,7 @@ pub(crate) struct Behaviour {
     pub(crate) models: Vec<&'static str>,
     /// Maximum message size to report; 0 to report none.
     pub(crate) max_message_bytes: u64,
-    /// Number of responses after which another version of the model is served.
+    /// Number of responses after which other weights are served. After half of them, only the generation changes.
     pub(crate) upgraded_after: Option<u64>,
 }
 
@@ -215,6 +215,9 @@ impl Service {
         let mut notes = self.notes.lock();
         if behaviour.never_available || behaviour.first_unavailable && notes.refused.insert(id) {
             fail_all(v1::Status::Unavailable, &mut item);
+        }
+        if behaviour.upgraded_after.is_some_and(|answers| notes.responses >= answers / 2) {
+            item.results.iter_mut().for_each(|result| result.generation = 2);
         }
         if behaviour.upgraded_after.is_some_and(|answers| notes.responses >= answers) {
             item.results.iter_mut().for_each(|result| result.fingerprint = "finger-2".to_owned());

@@ -168,15 +168,15 @@ pub(crate) struct KeyTerms {
     #[arg(long)]
     pub(crate) manages_models: bool,
 
-    /// Refuse requests unless the fingerprint of the served model starts with this
+    /// Score only with loaded weights whose fingerprint starts with this
     #[arg(long, value_name = "FINGERPRINT")]
     pub(crate) fingerprint: Option<FingerprintPrefix>,
 
-    /// Refuse requests unless the served reward has this digest, which `assay status` shows
+    /// Score only with the reward that has this digest, which `assay status` shows
     #[arg(long, value_name = "DIGEST", value_parser = |text: &str| RewardDigest::try_from(text.to_owned()))]
     pub(crate) reward_digest: Option<RewardDigest>,
 
-    /// Refuse requests unless the served model has this generation
+    /// Score only with this generation, for as long as it is loaded
     #[arg(long, value_name = "N")]
     pub(crate) generation: Option<u64>,
 }

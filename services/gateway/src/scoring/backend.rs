@@ -9,6 +9,7 @@ use proto::v1::{ProblemCode, ReplicaKind, WaitReason};
 use protocol::ReadoutKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::caller::Caller;
 use super::traffic::Sampler;
 use crate::class_labels::ClassLabels;
 use crate::options::ServedModel;
@@ -98,10 +99,11 @@ impl Backend {
         Err(Problem::new(ProblemCode::Unavailable, message))
     }
 
-    /// Waits until a replica is ready.
-    pub(super) async fn wait_for_replica(&self, deadline: Instant) -> Result<(), Problem> {
+    /// Waits until a replica is ready, or the call ends.
+    pub(super) async fn wait_for_replica(&self, caller: &Caller) -> Result<(), Problem> {
         let mut changes = self.runner.watcher().changes();
-        _ = timeout_at(deadline, changes.wait_for(|serving| serving.ready > 0)).await;
+        let ended = caller.renewal.as_ref().map(|renewal| renewal.ended.clone()).unwrap_or_default();
+        ended.run_until_cancelled(timeout_at(caller.deadline, changes.wait_for(|serving| serving.ready > 0))).await;
 
         match self.explain_outage().await {
             Some(reason) => Err(Problem::new(ProblemCode::Unavailable, reason)),

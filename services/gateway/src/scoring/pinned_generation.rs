@@ -74,13 +74,14 @@ impl ScoringService {
     ) -> Result<(), Problem> {
         if let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key)
             && key.is_pinned()
+            && key.check_model(&reward.name).is_ok()
             && let Some(backend) = reward.main_backend()
             && backend.runner.serving().ready == 0
             && self.apply_pin(key, reward).is_refused()
         {
             // later rows may not need these weights
             lane.release_turn();
-            backend.wait_for_replica(caller.deadline).await?;
+            backend.wait_for_replica(caller).await?;
         }
         Ok(())
     }

@@ -1,5 +1,8 @@
 //! Tests that a run with a pinned key keeps its reward while others change the weights at another gateway.
 
+use std::io::{self, Write as _};
+use std::net::TcpStream;
+
 use discovery::etcd_cluster::EtcdCluster;
 use proto::v1;
 use serde_json::{Value, json};
@@ -18,6 +21,8 @@ struct Lab {
     unpinned: String,
     /// Keys with each kind of pin to generation 1.
     pinned: Vec<String>,
+    /// A pinned key that may not use the model.
+    foreign: String,
     folder: tempfile::TempDir,
 }
 
@@ -39,11 +44,12 @@ impl Lab {
         let pinned = pinned.collect();
         let operator = create("--tenant operator --manages-models --sees-all");
         let unpinned = create("--tenant team");
+        let foreign = create("--tenant foreign --models other --generation 1");
 
         for _ in 0..2 {
             machines.add_gateway_with(&etcd.endpoints(), LONG_LEASE, &format!("--keys {file}"));
         }
-        let lab = Self { machines, operator, unpinned, pinned, folder };
+        let lab = Self { machines, operator, unpinned, pinned, foreign, folder };
         lab.until_ready();
         lab
     }
@@ -77,6 +83,18 @@ impl Lab {
         let address = &self.machines.gateways[0].address;
         let scored = run(&format!("score --endpoint {address} --api-key {key} --retry-for 1ms"), ROW);
         scored.stdout.parse::<Value>().unwrap_or_default()["scores"].take()
+    }
+
+    /// Sends a row as the Python client does, without waiting for the response.
+    fn post(&self, key: &str) -> TcpStream {
+        let mut stream = TcpStream::connect(&self.machines.gateways[0].address).unwrap();
+        let body = format!(r#"{{"items": [{ROW}]}}"#);
+        let head = [
+            "POST /assay/v1/score HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json",
+            &format!("authorization: Bearer {key}\r\nx-assay-stall-timeout: 4\r\ncontent-length: {}", body.len()),
+        ];
+        write!(stream, "{}\r\n\r\n{body}", head.join("\r\n")).unwrap();
+        stream
     }
 
     /// Sends a call whose `min_generation` is 2.
@@ -191,6 +209,25 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
     std::fs::write(folder.join("rows"), "{}").unwrap();
     assert_fails(&run(&job("before"), ""), 2, "cannot be compared with the weights yet");
     assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wait_for_sleeping_weights_delays_neither_a_refusal_nor_a_drain() {
+    let etcd = EtcdCluster::start(1).await;
+    let mut lab = Lab::start(&etcd);
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
+    assert_eq!(lab.models("sleep").status, Some(0));
+    until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
+
+    let waiting = lab.post(&lab.pinned[0]);
+    let refusal = io::read_to_string(lab.post(&lab.foreign)).unwrap();
+    assert!(refusal.contains("HTTP/1.1 403"), "{refusal}");
+
+    lab.machines.gateways[0].process.signal("TERM");
+    assert_eq!(lab.machines.gateways[0].process.wait(), Some(0));
+    let response = io::read_to_string(waiting).unwrap();
+    assert!(response.contains("HTTP/1.1 503"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -159,16 +159,14 @@ fn the_balance_shows_what_absent_gateways_hold() {
         (balances[0].remaining, balances[0].held_by_absent, balances[0].written_off)
     };
     let mut cluster = start(2, budget_per("month"));
-    let held = cluster.leased_tokens(0);
-    assert!(held > 0);
     assert_eq!(shown(&mut cluster), (BUDGET, 0, 0));
 
     cluster.kill_gateway(0);
     take_turns(&mut cluster, 2);
-    assert_eq!(shown(&mut cluster), (BUDGET - held, held, 0));
+    assert_eq!(shown(&mut cluster), (BUDGET - BUDGET / 100, BUDGET / 100, 0));
 
     take_turns(&mut cluster, 610);
-    assert_eq!(shown(&mut cluster), (BUDGET - held, 0, held));
+    assert_eq!(shown(&mut cluster), (BUDGET - BUDGET / 100, 0, BUDGET / 100));
 }
 
 #[test]
@@ -208,7 +206,8 @@ fn a_first_call_keeps_its_lease_while_it_waits_for_the_rate() {
 #[test]
 fn a_steady_key_outlasts_an_hour_without_the_registry() {
     for (gateway_count, busy_count) in [(1, 1), (2, 1), (2, 2), (4, 4)] {
-        for (hours, per_mille) in [1, 3].into_iter().flat_map(|hours| [2, 20, 100].map(|share| (hours, share))) {
+        // faster keys exceed the cap on all reserves, a quarter of the remaining budget
+        for (per_mille, hours) in (2..130).step_by(17).flat_map(|share| [(share, 1), (share, 3)]) {
             let tokens_per_hour = BUDGET / 1_000 * per_mille / gateway_count as u64;
             let mut cluster = start(gateway_count, budget_per("month"));
             for _ in 0..hours {

@@ -68,11 +68,6 @@ impl Lab {
         serde_json::from_str::<Value>(body).unwrap_or_default()["models"][0].take()
     }
 
-    fn status(&self, gateway: usize) -> String {
-        let address = &self.machines.gateways[gateway].address;
-        run(&format!("status --json --endpoint {address} --api-key {}", self.operator), "").stdout
-    }
-
     fn models(&self, arguments: &str) -> CommandOutput {
         let address = &self.machines.gateways[1].address;
         run(&format!("models {arguments} --endpoint {address} --api-key {}", self.operator), "")
@@ -114,7 +109,9 @@ impl Lab {
 
     /// Waits until the operator's gateway knows this number of runs.
     fn until_shared(&self, runs: usize) {
-        until("the runs are shared", || self.status(1).matches("\"updated_at\"").count() == runs);
+        let line =
+            format!("status --json --endpoint {} --api-key {}", self.machines.gateways[1].address, self.operator);
+        until("the runs are shared", || run(&line, "").stdout.matches("\"updated_at\"").count() == runs);
     }
 }
 

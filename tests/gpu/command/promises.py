@@ -13,6 +13,8 @@ F32_ERROR = 5e-5
 STAND_IN_SHARE = 0.95
 TIME_LIMITS = {"start": 30, "wake": 20}
 SAME_BITS = {"up": ["in groups", "after a cached prefix", "after wake"], "cluster": ["after a kill"]}
+# equal bits prove nothing if this number is 0
+EVIDENCE = {"after a cached prefix": "reused_tokens", "after a kill": "open_calls"}
 
 
 @dataclass
@@ -121,7 +123,10 @@ def same_bits(findings: Findings, model: str, kind: str) -> Promise:
         if line and alone:
             differing = sum(a != b for a, b in zip(line["scores"], alone["scores"], strict=True))
             checks.append(not differing and have_stopped(findings, part))
-            told.append(f"{which}: {differing} of {len(line['scores'])} differ, {line['reused_tokens']} tokens reused")
+            told.append(f"{which}: {differing} of {len(line['scores'])} differ")
+            if evidence := EVIDENCE.get(which):
+                checks.append(line[evidence] > 0)
+                told[-1] += f", with {line[evidence]} {evidence.replace('_', ' ')}"
     return Promise(part, f"{model}: the same bits alone, {', '.join(SAME_BITS[kind])}", all_hold(checks), "; ".join(told))
 
 

@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from pathlib import Path
 
 from processes import Gateway, Json, Processes, report
@@ -38,12 +38,13 @@ def rows_of(expected: list[Json]) -> list[Json]:
     return [{key: row[key]} for row in expected for key in ["messages" if "messages" in row else "input_ids"]]
 
 
-def report_scores(name: str, results: list[Json]) -> None:
+def report_scores(name: str, results: list[Json], **evidence: int) -> None:
     report(
         name=name,
         scores=[result["score"] for result in results],
         tokens=[result["tokens"] for result in results],
         reused_tokens=sum(result.get("reused_tokens", 0) for result in results),
+        **evidence,
     )
 
 
@@ -132,12 +133,12 @@ def cluster(args: argparse.Namespace, processes: Processes) -> None:
 
     with ThreadPoolExecutor(64) as threads:
         calls = [threads.submit(gateway.score, rows[i : i + GROUP_SIZE]) for i in range(0, len(rows), GROUP_SIZE)]
-        processes.wait_until(lambda: any(call.done() for call in calls))
-        open_calls = sum(not call.done() for call in calls)
+        wait(calls, return_when=FIRST_COMPLETED)
         processes.kill("b")
-        report_scores("after a kill", [result for call in calls for result in call.result()])
+        open_calls = sum(not call.done() for call in calls)
+        report_scores("after a kill", [result for call in calls for result in call.result()], open_calls=open_calls)
     processes.wait_until(lambda: gateway.ready_replicas() == 1)
-    report(open_calls=open_calls, status=gateway.call("/api/status")["models"][0])
+    report(status=gateway.call("/api/status")["models"][0])
 
     if args.pairs:
         pairs = [json.loads(line) for line in args.pairs.read_text().splitlines()]

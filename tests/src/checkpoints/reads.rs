@@ -11,13 +11,15 @@ use crate::support::folder::{ModelFolder, WEIGHTS};
 use crate::support::process::read_bytes;
 use crate::support::up::UpServer;
 
-/// A library that prints the descriptor, the offset and the length of each large read.
+/// A library that prints the descriptor, the offset and the length of each large read. Such a read waits, as one of a
+/// mounted bucket does.
 const READ_LOGGER: &str = r#"
 #include <stdio.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 ssize_t pread64(int fd, void *to, size_t length, off_t offset) {
     if (length >= 1 << 16) dprintf(2, "read %d %ld %zu\n", fd, offset, length);
+    if (length >= 1 << 16) usleep(1000);
     return syscall(SYS_pread64, fd, to, length, offset);
 }"#;
 

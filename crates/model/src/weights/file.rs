@@ -13,6 +13,7 @@ use safetensors::tensor::{Metadata, TensorInfo};
 use torch_file::SafetensorsView;
 
 use super::checksums::{ReadChecksums, ReadExtent};
+use super::page_cache::CacheHits;
 use crate::error::{Error, Result};
 use crate::progress::StepProgress;
 
@@ -23,6 +24,7 @@ pub(super) struct WeightFile {
     stamp: FileStamp,
     /// Set if each step reads from the file.
     checksums: OnceLock<ReadChecksums>,
+    cache_hits: CacheHits,
     /// The receiver of the number of bytes that are read.
     pub(super) progress: Arc<StepProgress>,
 }
@@ -96,6 +98,7 @@ impl WeightFile {
             file: SafetensorsView::new(file, path).map_err(|error| file_error(error.to_string()))?,
             stamp: FileStamp::new(&status),
             checksums: OnceLock::new(),
+            cache_hits: CacheHits::default(),
             progress: Arc::default(),
         };
 
@@ -175,16 +178,21 @@ impl WeightFile {
         self.checksums.get_or_init(ReadChecksums::default);
     }
 
-    /// Runs the chunks of a read. Each yields the result of [`Self::read_chunk`].
+    /// Returns true if several threads may read at once.
     ///
-    /// A load reads them in order on the rank's thread, because a mounted bucket starts a new request when a descriptor
-    /// jumps. Weights that each step reads need a local disk, which is faster with parallel reads.
+    /// A load reads in order unless the file is in the page cache, because a mounted bucket starts a new request when a
+    /// descriptor jumps. Weights that each step reads need a local disk, which is faster with parallel reads.
+    pub(super) fn allows_parallel_reads(&self) -> bool {
+        self.checksums.get().is_some() || self.cache_hits.is_cached()
+    }
+
+    /// Runs the chunks of a read. Each yields the result of [`Self::read_chunk`].
     pub(super) fn read(
         &self,
         extent: ReadExtent,
         chunks: impl IndexedParallelIterator<Item = Result<u64>>,
     ) -> Result<()> {
-        let chunks_per_thread = if self.checksums.get().is_some() { 1 } else { usize::MAX };
+        let chunks_per_thread = if self.allows_parallel_reads() { 1 } else { usize::MAX };
         let checksum =
             chunks.with_min_len(chunks_per_thread).try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
         self.progress.count_read(extent.bytes);
@@ -199,7 +207,7 @@ impl WeightFile {
     /// `name`.
     pub(super) fn read_chunk(&self, name: &str, index: usize, position: u64, bytes: &mut [u8]) -> Result<u64> {
         let error = |error| self.tensor_error(name, format!("cannot be read: {error}"));
-        self.file.read_exact_at(bytes, position).map_err(error)?;
+        self.cache_hits.count(bytes.len(), || self.file.read_exact_at(bytes, position)).map_err(error)?;
         Ok(if self.checksums.get().is_some() { ReadChecksums::of_chunk(index, bytes) } else { 0 })
     }
 

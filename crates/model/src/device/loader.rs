@@ -22,7 +22,7 @@ use super::shared::MatrixMemory;
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
-use super::{Device, DeviceAddress, FillBuffer, Matrix, Memory};
+use super::{Device, DeviceAddress, Matrix, Memory};
 use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::MATRIX_ALIGNMENT;
@@ -31,6 +31,7 @@ use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::pass::Pass;
 use crate::weights::DeviceMatrix;
+use crate::weights::device_layout::ReadPanel;
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {
@@ -233,7 +234,7 @@ impl<'a> DeviceLoader<'a> {
         let device = self.device;
         let mut slice_offset = 0;
         for slice in &matrix.slices {
-            let mut upload = |offset_in_slice: usize, len, read: FillBuffer<'_>| {
+            let mut upload = |offset_in_slice: usize, len, read: ReadPanel<'_>| {
                 let offset = slice_offset + offset_in_slice;
                 device.upload_read(to + offset, len, &mut |panel| panels.fill(offset, panel, read))
             };

@@ -7,10 +7,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rayon::prelude::*;
-
-use super::{DeviceAddress, FillBuffer, Memory};
+use super::{DeviceAddress, Memory};
 use crate::error::Result;
+use crate::weights::device_layout::{PanelChecksum, ReadPanel};
 
 /// Copies from the memory of a device, on any thread, and without waiting for its steps.
 pub(crate) type MemoryReader = Box<dyn Fn(DeviceAddress, &mut [u8]) -> Result<()> + Send + Sync>;
@@ -19,8 +18,8 @@ pub(crate) type MemoryReader = Box<dyn Fn(DeviceAddress, &mut [u8]) -> Result<()
 pub(super) struct Original {
     reader: MemoryReader,
     memory: Arc<Memory>,
-    /// The checksums of each panel, by its offset in the matrix.
-    checksums: HashMap<usize, Vec<u32>>,
+    /// The checksum of each panel, by its offset in the matrix.
+    checksums: HashMap<usize, PanelChecksum>,
 }
 
 /// The source of the panels of one matrix.
@@ -29,13 +28,6 @@ pub(super) enum PanelSource<'a> {
     /// The file, for a matrix that others may copy.
     FileFor(&'a mut Original),
     CopyOf(&'a Original),
-}
-
-/// Size of the parts of a panel whose checksums are computed in parallel.
-const CHECKSUM_BYTES: usize = 1 << 20;
-
-fn checksums(panel: &[u8]) -> Vec<u32> {
-    panel.par_chunks(CHECKSUM_BYTES).map(crc32fast::hash).collect()
 }
 
 // === impl Original ===
@@ -52,7 +44,7 @@ impl Original {
     /// Copies a panel to the host. Returns true if it is intact.
     fn copy(&self, offset: usize, panel: &mut [u8]) -> bool {
         let Some(expected) = self.checksums.get(&offset) else { return false };
-        (self.reader)(self.memory.address() + offset, panel).is_ok() && checksums(panel) == *expected
+        (self.reader)(self.memory.address() + offset, panel).is_ok() && expected.matches(panel)
     }
 }
 
@@ -60,16 +52,16 @@ impl Original {
 
 impl PanelSource<'_> {
     /// Fills the panel at an offset in the matrix. `read` reads it from the file.
-    pub(super) fn fill(&mut self, offset: usize, panel: &mut [u8], read: FillBuffer<'_>) -> Result<()> {
+    pub(super) fn fill(&mut self, offset: usize, panel: &mut [u8], read: ReadPanel<'_>) -> Result<()> {
         if let Self::CopyOf(original) = self
             && original.copy(offset, panel)
         {
             return Ok(());
         }
 
-        read(panel)?;
+        let checksum = read(panel)?;
         if let Self::FileFor(original) = self {
-            original.checksums.insert(offset, checksums(panel));
+            original.checksums.insert(offset, checksum);
         }
         Ok(())
     }

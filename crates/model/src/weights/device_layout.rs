@@ -1,27 +1,53 @@
 //! Reads slices of tensors in their stored layout, [out, in], and in the dtype of a device, as a GPU's matmul needs
 //! them.
 
+use std::ops::Range;
+
 use architecture::{Dtype, MatrixSlice};
 use rayon::prelude::*;
-use safetensors::Dtype as FileDtype;
 
+use super::checksums::ReadChecksums;
 use super::convert::{all_finite, convert};
+use super::low_rank::LowRank;
 use super::names::plain;
-use super::reader::READ_BYTES;
+use super::reader::TensorReader;
 use super::{AdapterRanks, Weights};
 use crate::error::Result;
 use crate::numbers::to_bytes;
 
-/// Number of bytes that are read for one copy to the device.
-pub(crate) const PANEL_BYTES: usize = 16 * READ_BYTES;
+/// Maximum size of one copy to the device.
+pub(crate) const PANEL_BYTES: usize = 32 << 20;
+/// Number of bytes that a thread reads, converts and checks at a time, while they are in its core's cache.
+const CHUNK_BYTES: usize = 256 << 10;
 /// Smallest number that rounds to infinity in f16.
 const F16_OVERFLOW: f32 = 65520.0;
 
 /// A function that fills a buffer.
 pub(crate) type FillBuffer<'a> = &'a mut dyn FnMut(&mut [u8]) -> Result<()>;
 
-/// A function that receives a range of a slice: its offset in bytes, its length, and a function that reads it.
-pub(crate) type RangeSink<'a> = &'a mut dyn FnMut(usize, usize, FillBuffer<'_>) -> Result<()>;
+/// A function that reads a panel into a buffer.
+pub(crate) type ReadPanel<'a> = &'a mut dyn FnMut(&mut [u8]) -> Result<PanelChecksum>;
+
+/// A function that receives a panel of a slice: its offset in bytes, its length, and a function that reads it.
+pub(crate) type PanelSink<'a> = &'a mut dyn FnMut(usize, usize, ReadPanel<'_>) -> Result<()>;
+
+/// The checksum of a panel's bytes on the device.
+pub(crate) struct PanelChecksum {
+    chunk_bytes: usize,
+    sum: u64,
+}
+
+/// Reads the rows of a slice in the dtype of a device.
+struct PanelReader<'a> {
+    tensor: TensorReader<'a>,
+    slice: &'a MatrixSlice,
+    update: Option<&'a LowRank>,
+    dtype: Dtype,
+    file_row_bytes: usize,
+    device_row_bytes: usize,
+    /// The stored bytes of a panel that is converted.
+    stored: Vec<u8>,
+}
 
 /// An adapter's update of a slice of a matrix. The rank is padded with zeros.
 pub(crate) struct StoredUpdate {
@@ -31,6 +57,8 @@ pub(crate) struct StoredUpdate {
     pub(crate) b: Vec<f32>,
     pub(crate) rank: usize,
 }
+
+// === impl Weights ===
 
 impl Weights {
     /// Returns the ranks of the adapter that is applied to these weights.
@@ -88,43 +116,24 @@ impl Weights {
         Some(joined)
     }
 
-    /// Reads a slice in order and converts it to `dtype`. Passes each range to `sink`, which chooses the buffer to read
-    /// into.
+    /// Reads a slice panel by panel, and converts it to `dtype`. `sink` chooses the buffer for each panel.
     ///
     /// # Errors
     /// If the tensor is missing or truncated, has the wrong shape, or holds a number that is not finite. Errors of
     /// `sink`.
-    pub(crate) fn read_for_device(&self, slice: &MatrixSlice, dtype: Dtype, sink: RangeSink<'_>) -> Result<()> {
+    pub(crate) fn read_for_device(&self, slice: &MatrixSlice, dtype: Dtype, sink: PanelSink<'_>) -> Result<()> {
         let tensor = self.find(&slice.name, &slice.shape)?;
-        let file_dtype = tensor.stored.dtype;
-        let update = self.updates.get(plain(&slice.name));
-
         let file_row_bytes = slice.columns.len() * tensor.stored.element_bytes();
         let device_row_bytes = slice.columns.len() * dtype.size();
-        let panel_rows = (PANEL_BYTES / file_row_bytes.max(1)).max(1);
+        let update = self.updates.get(plain(&slice.name));
+        let mut reader =
+            PanelReader { tensor, slice, update, dtype, file_row_bytes, device_row_bytes, stored: Vec::new() };
 
-        let mut panel = Vec::new();
-        for (rows, rows_before) in slice.rows.pieces(panel_rows) {
+        for (rows, rows_before) in slice.rows.pieces(reader.rows_in(PANEL_BYTES)) {
             let mut is_read = false;
-            let mut read = |to: &mut [u8]| {
+            let mut read = |panel: &mut [u8]| {
                 is_read = true;
-                if update.is_none() && is_same_format(file_dtype, dtype) {
-                    // only one thread reads, and limits the speed of a load, so all threads share the check
-                    tensor.read_panel(slice, rows.start, to, |_| true)?;
-                    let is_finite = to.par_chunks(READ_BYTES).all(|chunk| all_finite(file_dtype, chunk));
-                    return if is_finite { Ok(()) } else { Err(tensor.not_finite()) };
-                }
-
-                panel.resize(rows.len() * file_row_bytes, 0);
-                tensor.read_panel(slice, rows.start, &mut panel, |_| true)?;
-                let is_finite = match update {
-                    Some(update) => {
-                        let merged = tensor.merge(update, &panel, &rows, &slice.columns);
-                        convert_to(dtype, FileDtype::F32, &merged, to)
-                    }
-                    None => convert_to(dtype, file_dtype, &panel, to),
-                };
-                if is_finite { Ok(()) } else { Err(tensor.not_finite()) }
+                reader.read(&rows, panel)
             };
             sink(rows_before * device_row_bytes, rows.len() * device_row_bytes, &mut read)?;
 
@@ -137,24 +146,68 @@ impl Weights {
     }
 }
 
-/// Converts stored numbers to `dtype`. Returns false if one of them is not finite, before or after the conversion.
-fn convert_to(dtype: Dtype, file_dtype: FileDtype, from: &[u8], to: &mut [u8]) -> bool {
-    let element_bytes = file_dtype.bitsize() / 8;
-    let chunk_elements = READ_BYTES / 4;
-    let chunks = from.par_chunks(chunk_elements * element_bytes).zip(to.par_chunks_mut(chunk_elements * dtype.size()));
+// === impl PanelReader ===
 
-    let results = chunks.map(|(from, to)| {
-        let mut values = vec![0.0; from.len() / element_bytes];
-        let is_finite = convert(file_dtype, from, &mut values);
-        to.copy_from_slice(&to_bytes(dtype, values.iter().copied()));
-        is_finite && (dtype != Dtype::F16 || values.iter().all(|x| x.abs() < F16_OVERFLOW))
-    });
-    results.reduce(|| true, |a, b| a && b)
+impl PanelReader<'_> {
+    /// Returns the number of rows that fit a size, both as stored and on the device. It is at least one.
+    fn rows_in(&self, bytes: usize) -> usize {
+        (bytes / self.file_row_bytes.max(self.device_row_bytes).max(1)).max(1)
+    }
+
+    /// Fills a panel with these rows, on all threads.
+    fn read(&mut self, rows: &Range<usize>, panel: &mut [u8]) -> Result<PanelChecksum> {
+        let is_converted = self.update.is_some() || self.tensor.dtype() != self.dtype;
+        let reads_chunks = !is_converted && self.tensor.file.allows_parallel_reads();
+        if is_converted {
+            self.stored.resize(rows.len() * self.file_row_bytes, 0);
+            self.tensor.read_panel(self.slice, rows.start, &mut self.stored, |_| true)?;
+        } else if !reads_chunks {
+            self.tensor.read_panel(self.slice, rows.start, panel, |_| true)?;
+        }
+
+        let chunk_rows = self.rows_in(CHUNK_BYTES);
+        let chunk_bytes = chunk_rows * self.device_row_bytes;
+        let checksums = panel.par_chunks_mut(chunk_bytes).enumerate().map(|(index, chunk)| {
+            let first_row = rows.start + index * chunk_rows;
+            if reads_chunks {
+                self.tensor.read_panel(self.slice, first_row, chunk, |_| true)?;
+            }
+
+            let is_finite = if is_converted {
+                self.convert(&self.stored[index * chunk_rows * self.file_row_bytes..], first_row, chunk)
+            } else {
+                all_finite(self.tensor.stored.dtype, chunk)
+            };
+            if is_finite { Ok(ReadChecksums::of_chunk(index, chunk)) } else { Err(self.tensor.not_finite()) }
+        });
+
+        let sum = checksums.try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
+        Ok(PanelChecksum { chunk_bytes, sum })
+    }
+
+    /// Fills a chunk from the start of `stored`, with the adapter's update. Returns false if a number is not finite,
+    /// before or after the conversion.
+    fn convert(&self, stored: &[u8], first_row: usize, chunk: &mut [u8]) -> bool {
+        let mut values = vec![0.0; chunk.len() / self.dtype.size()];
+        // numbers that are not finite stay so, and are found below
+        convert(self.tensor.stored.dtype, stored, &mut values);
+        if let Some(update) = self.update {
+            let rows = first_row..first_row + chunk.len() / self.device_row_bytes;
+            update.add_to(&rows, &self.slice.columns, &mut values);
+        }
+
+        chunk.copy_from_slice(&to_bytes(self.dtype, values.iter().copied()));
+        let limit = if self.dtype == Dtype::F16 { F16_OVERFLOW } else { f32::INFINITY };
+        values.iter().all(|value| value.abs() < limit)
+    }
 }
 
-fn is_same_format(file_dtype: FileDtype, dtype: Dtype) -> bool {
-    matches!(
-        (file_dtype, dtype),
-        (FileDtype::F32, Dtype::F32) | (FileDtype::F16, Dtype::F16) | (FileDtype::BF16, Dtype::Bf16)
-    )
+// === impl PanelChecksum ===
+
+impl PanelChecksum {
+    /// Returns true if a copy of the panel is intact.
+    pub(crate) fn matches(&self, panel: &[u8]) -> bool {
+        let chunks = panel.par_chunks(self.chunk_bytes).enumerate();
+        chunks.map(|(index, chunk)| ReadChecksums::of_chunk(index, chunk)).reduce(|| 0, u64::wrapping_add) == self.sum
+    }
 }

@@ -15,7 +15,7 @@ use super::low_rank::LowRank;
 use crate::error::{Error, Result};
 
 /// Size of a positioned read.
-pub(super) const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 /// Number of bytes that are read from a file before they are converted. Large enough to keep a disk busy, small
 /// compared to a model.
 const PANEL_BYTES: usize = 8 << 20;
@@ -178,7 +178,7 @@ impl TensorReader<'_> {
 
     /// Adds an update to stored numbers, which are these rows and columns of the matrix. Returns the bytes of f32
     /// numbers.
-    pub(super) fn merge(self, update: &LowRank, bytes: &[u8], rows: &Range<usize>, columns: &Range<usize>) -> Vec<u8> {
+    fn merge(self, update: &LowRank, bytes: &[u8], rows: &Range<usize>, columns: &Range<usize>) -> Vec<u8> {
         let mut values = vec![0.0; rows.len() * columns.len()];
         // numbers that are not finite stay so, and are found later
         convert(self.stored.dtype, bytes, &mut values);

@@ -9,8 +9,6 @@ use crate::weights::device_layout::PANEL_BYTES;
 
 /// Number of buffers in the ring.
 const BUFFER_COUNT: usize = 3;
-/// Size of a buffer in bytes. Twice a panel, because 16-bit numbers may become 32-bit numbers.
-const BUFFER_BYTES: usize = 2 * PANEL_BYTES;
 
 /// A ring of pinned buffers.
 pub(super) struct Staging {
@@ -32,7 +30,7 @@ impl Staging {
     pub(super) fn new(gpu: &Gpu) -> Result<Self> {
         let new_buffer = || {
             let copied = gpu.context.new_event(EventKind::Untimed).map_err(failed("cannot create an event"))?;
-            Ok(StagingBuffer { pinned: gpu.allocate_pinned(BUFFER_BYTES)?, copied })
+            Ok(StagingBuffer { pinned: gpu.allocate_pinned(PANEL_BYTES)?, copied })
         };
         let buffers = (0..BUFFER_COUNT).map(|_| new_buffer()).collect::<Result<_>>()?;
         Ok(Self { gpu: gpu.clone(), buffers, next: 0 })

@@ -8,6 +8,7 @@ mod adapters;
 mod check;
 mod content;
 mod model;
+mod opened;
 mod peers;
 mod sleeper;
 mod upgrade;
@@ -33,6 +34,7 @@ use self::check::FileCheck;
 pub use self::content::read_record;
 use self::content::{ContentRecord, REGISTRY_TIMEOUT};
 pub use self::model::{HostOptions, HostedModel, SourceDigests, VersionFiles};
+use self::opened::OpenedVersion;
 use self::sleeper::Sleeper;
 use crate::fault::Fault;
 use crate::readiness::VersionStates;
@@ -45,7 +47,7 @@ use crate::{Error, metrics};
 pub struct Host {
     options: HostOptions,
     /// The version of the settings, if it was opened at the start.
-    configured: Option<WorkerOptions>,
+    configured: Option<OpenedVersion>,
     files: Arc<dyn VersionFiles>,
     contents: ContentRecord,
     adapters: ServedAdapters,
@@ -96,7 +98,7 @@ impl Host {
             contents: ContentRecord::new(registry.clone(), options.model.clone(), settings, Arc::clone(&files)),
             adapters: ServedAdapters::default(),
             options,
-            configured,
+            configured: configured.map(OpenedVersion::new),
             files,
             registry,
             network,
@@ -217,13 +219,14 @@ impl Host {
     }
 
     /// Runs the worker of a version until it is told to stop. Keeps its state up to date.
-    async fn run_worker(&self, options: WorkerOptions, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
+    async fn run_worker(&self, version: OpenedVersion, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
+        let OpenedVersion { options, references } = version;
         let generation = options.generation;
         let model = options.model.clone();
         let replica = options.replica.clone();
         let _series = metrics::export(&replica);
         metrics::record_faulty(&replica, false);
-        let worker = self.worker(options.clone());
+        let worker = self.worker(options.clone()).with_references(references);
         let mut record = worker.record();
         let publish_state = async {
             loop {
@@ -277,9 +280,8 @@ impl Host {
     /// Runs the version of the settings. It is opened again if its files or the room for them have changed.
     async fn run_configured(&self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
         let source = VersionSource::configured(self.options.generation);
-        if let Some(options) = self.configured.clone().filter(|options| options.files.stamps.check_unchanged().is_ok())
-        {
-            match self.run_pinned(&source, options, port, &stop).await {
+        if let Some(version) = self.configured.clone().filter(OpenedVersion::is_unchanged) {
+            match self.run_pinned(&source, version, port, &stop).await {
                 Err(Error::Content(_) | Error::OtherAdapter { .. } | Error::Files(_) | Error::WeightsMemory) => {}
                 // the files of a former version may be removed, and the other versions do not need them
                 Err(Error::UnreadableWeights(_)) if self.states.borrow().has_workers() => {}
@@ -293,10 +295,11 @@ impl Host {
     async fn run_pinned(
         &self,
         source: &VersionSource,
-        options: WorkerOptions,
+        version: OpenedVersion,
         port: &Port,
         stop: &CancellationToken,
     ) -> Result<Ended, Error> {
+        let OpenedVersion { options, references } = version;
         let identified = stop.run_until_cancelled(self.contents.identify(source.generation, options)).await;
         let Some(options) = identified.transpose()? else { return Ok(Ended::Finished) };
 
@@ -323,7 +326,7 @@ impl Host {
             ..options
         };
         let stop_worker = stop.child_token();
-        let mut worker = Box::pin(self.run_worker(options, port, stop_worker.clone()));
+        let mut worker = Box::pin(self.run_worker(OpenedVersion { options, references }, port, stop_worker.clone()));
         tokio::select! {
             ended = &mut worker => ended,
             error = other_content => {
@@ -349,12 +352,14 @@ impl Host {
             let problem = match self.open_version(source, &stop).await {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
-                Some(Ok(options)) => match self.run_pinned(source, options.clone(), port, &stop).await {
-                    Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
-                        self.contents.explain(&error, &options).await
+                Some(Ok(options)) => {
+                    match self.run_pinned(source, OpenedVersion::new(options.clone()), port, &stop).await {
+                        Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
+                            self.contents.explain(&error, &options).await
+                        }
+                        ended => return ended,
                     }
-                    ended => return ended,
-                },
+                }
             };
 
             tracing::error!(generation = source.generation, problem, "cannot load the version, trying again later");

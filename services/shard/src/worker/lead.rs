@@ -22,10 +22,10 @@ use super::followers::{FollowerEvent, Followers};
 use super::gateways::Gateways;
 use super::lobby::{Arrival, CacheOffer, OpenEpoch};
 use super::local_ranks::LocalRanks;
-use super::proof::{Probe, Proof, References};
+use super::proof::{Probe, Proof};
 use super::{Context, EpochError, EpochOutcome, Reason};
 use crate::fault::Fault;
-use crate::leader::{Canary, ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, LeaderStats, Settings};
+use crate::leader::{ComputeStep, EpochEnd, Leader, LeaderAction, LeaderEvent, LeaderStats, Settings};
 use crate::metrics::CacheUse;
 use crate::plan;
 use crate::{RanksOptions, metrics};
@@ -36,11 +36,7 @@ const INBOX_CAPACITY: usize = 1024;
 const MAX_EVENTS_PER_PLAN: usize = 4096;
 
 /// Runs one epoch as its leader.
-pub(super) async fn lead(
-    context: &Context,
-    local_ranks: &mut LocalRanks<'_>,
-    references: &mut References,
-) -> EpochOutcome {
+pub(super) async fn lead(context: &Context, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
     let leave = local_ranks.leave.clone();
     let opened = async {
         let claim = context.membership.claim().await;
@@ -58,7 +54,7 @@ pub(super) async fn lead(
         () = leave.cancelled() => return EpochOutcome::Drained,
     };
 
-    let outcome = match Epoch::new(context, local_ranks, number).run(references).await {
+    let outcome = match Epoch::new(context, local_ranks, number).run().await {
         Ok(()) => EpochOutcome::Drained,
         Err(EpochError::Broken(reason)) if leave.is_cancelled() => EpochOutcome::GaveUp(reason),
         Err(error) => EpochOutcome::Failed(error),
@@ -115,7 +111,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
     }
 
     /// Forms the epoch, and serves gateways until it ends.
-    async fn run(mut self, references: &mut References) -> Result<(), EpochError> {
+    async fn run(mut self) -> Result<(), EpochError> {
         let timeouts = self.context.options.patience;
         let leave = self.local_ranks.leave.clone();
         let formed = async {
@@ -128,7 +124,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
             let pool = self.pool();
             let followers = &mut self.followers;
             let mut proof = Proof { context: self.context, local_ranks: self.local_ranks, followers, stamp, pool };
-            let probe = proof.run(references).await?;
+            let probe = proof.run().await?;
 
             let comparison = proof.wait_for(CanaryComparison::start(self.context, probe.bits.clone())).await?;
             let comparison = comparison.map_err(|error| format!("cannot compare the canary: {error}"))?;
@@ -154,7 +150,7 @@ impl<'a, 'b> Epoch<'a, 'b> {
 
         let compared = comparison.keep_comparing(self.number);
         let ended = tokio::select! {
-            ended = ServingEpoch::new(self, &probe, references.canary.clone()).run() => ended,
+            ended = ServingEpoch::new(self, probe).run() => ended,
             Err(fault) = compared => Err(fault.into()),
         };
         metrics::record_empty_cache(replica, PoolSize::NONE);
@@ -222,7 +218,7 @@ fn collective_host(address: &str) -> String {
 // === impl ServingEpoch ===
 
 impl<'a, 'b> ServingEpoch<'a, 'b> {
-    fn new(epoch: Epoch<'a, 'b>, probe: &Probe, canary: Option<Canary>) -> Self {
+    fn new(epoch: Epoch<'a, 'b>, probe: Probe) -> Self {
         let options = &epoch.context.options;
         let settings = Settings {
             plan: plan::Settings {
@@ -240,13 +236,11 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
         let gateways = Gateways::new(epoch.started);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
-        let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
+        let leader = Leader::new(settings, Some(probe.speed)).with_adapters(adapters);
         let leader = leader.with_cache(options.cache_settings(epoch.pool()));
         let leader = leader.with_readout_kind(epoch.context.lobby.readout_kind);
-        let mut leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
-        if let Some(canary) = canary {
-            leader = leader.with_canary(canary, options.patience.canary, epoch.started.elapsed());
-        }
+        let leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);
+        let leader = leader.with_canary(probe.canary, options.patience.canary, epoch.started.elapsed());
 
         let devices = DeviceSlot::new(&epoch.context.devices);
         Self {

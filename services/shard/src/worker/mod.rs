@@ -68,7 +68,7 @@ pub use self::options::{DEFAULT_PROBE_TOKENS, Patience, WorkerOptions};
 use self::pool::WorkerPool;
 pub(crate) use self::port::{Port, max_message_bytes};
 pub(crate) use self::promotions::Promotions;
-use self::proof::References;
+pub(crate) use self::proof::References;
 use self::roster::Roster;
 use crate::fault::Fault;
 use crate::{Error, Ranks, metrics};
@@ -88,6 +88,7 @@ pub struct Worker {
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     promotions: Arc<Promotions>,
+    references: Arc<References>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -99,6 +100,7 @@ struct Context {
     counters: Arc<StepCounters>,
     devices: Arc<SharedDevices>,
     promotions: Arc<Promotions>,
+    references: Arc<References>,
     registry: Registry,
     network: Network,
     record: watch::Sender<RankRecord>,
@@ -237,6 +239,7 @@ impl Worker {
             counters: Arc::default(),
             devices: Arc::default(),
             promotions: Arc::default(),
+            references: Arc::default(),
             registry,
             network,
             record: watch::Sender::new(record),
@@ -272,6 +275,11 @@ impl Worker {
         Self { promotions, ..self }
     }
 
+    /// Shares these with the workers that have the same files before and after it.
+    pub(crate) fn with_references(self, references: Arc<References>) -> Self {
+        Self { references, ..self }
+    }
+
     /// Returns a receiver of the record that the worker keeps in the registry.
     pub fn record(&self) -> watch::Receiver<RankRecord> {
         self.record.subscribe()
@@ -292,7 +300,7 @@ impl Worker {
 
     /// Serves the worker behind a port that is open.
     pub(crate) async fn run_at(self, port: &Port, stop: CancellationToken) -> Result<Ended, Error> {
-        let Self { options, counters, devices, promotions, registry, network, record } = self;
+        let Self { options, counters, devices, promotions, references, registry, network, record } = self;
         let address = options.advertise.clone().unwrap_or_else(|| port.address().to_owned());
         record.send_modify(|record| record.address.clone_from(&address));
 
@@ -311,6 +319,7 @@ impl Worker {
             counters,
             devices,
             promotions,
+            references,
             registry,
             network,
             record,
@@ -341,7 +350,7 @@ impl Context {
 
         // declared before the ranks, so that their memory is free when its account is closed
         let mut pool = self.open_pool().await?;
-        let (ranks, references) = tokio::select! {
+        let ranks = tokio::select! {
             loaded = self.load(&mut pool) => loaded?,
             () = self.stop.cancelled() => return Ok(Ended::Finished),
             error = self.membership.refused() => return Err(error.into()),
@@ -352,7 +361,7 @@ impl Context {
         }
         self.set_state(RankState::Ready, NO_EPOCH);
 
-        let ended = self.run_epochs_with(&ranks, &mut pool, references).await;
+        let ended = self.run_epochs_with(&ranks, &mut pool).await;
         if ended.as_ref().is_err_and(Error::is_stuck) {
             // dropping them would wait for the stuck thread for ever
             std::mem::forget(ranks);
@@ -371,7 +380,7 @@ impl Context {
     }
 
     /// Loads the ranks and gives them their pools. Meanwhile the CPU computes its side of the check at load.
-    async fn load(&self, pool: &mut WorkerPool) -> Result<(Ranks, References), Error> {
+    async fn load(&self, pool: &mut WorkerPool) -> Result<Ranks, Error> {
         pool.account.make_room().await;
 
         let options = self.options.ranks.clone();
@@ -383,25 +392,24 @@ impl Context {
         let ranks = loading.await.map_err(stopped)??;
         let load_check = checking.await.map_err(stopped)??;
         self.options.files.stamps.check_unchanged()?;
+        if let Some(load_check) = load_check {
+            // this reference lets the next load find it
+            self.references.load_check.get_or_init(|| load_check);
+        }
 
         let options = self.options.ranks.clone();
         spawn_blocking(move || options.drop_file_cache()).await.map_err(stopped)?;
         pool.account.finish_load().await;
         pool.replan(&ranks, &self.options).await?;
-        Ok((ranks, References { load_check, canary: None }))
+        Ok(ranks)
     }
 
-    async fn run_epochs_with(
-        &self,
-        ranks: &Ranks,
-        pool: &mut WorkerPool,
-        mut references: References,
-    ) -> Result<Ended, Error> {
+    async fn run_epochs_with(&self, ranks: &Ranks, pool: &mut WorkerPool) -> Result<Ended, Error> {
         let mut failures = Failures::default();
         while !self.stop.is_cancelled() {
             let mut local_ranks = LocalRanks::new(ranks, pool, self.stop.child_token());
             let outcome = tokio::select! {
-                outcome = self.run_epoch(&mut local_ranks, &mut references) => outcome,
+                outcome = self.run_epoch(&mut local_ranks) => outcome,
                 error = self.membership.refused() => return Err(error.into()),
             };
             if !self.stop.is_cancelled() {
@@ -416,7 +424,7 @@ impl Context {
                     Some(Ended::GaveUp)
                 }
                 EpochOutcome::Failed(error) => {
-                    if let Err(fault) = self.handle_failure(error, &mut failures, &references) {
+                    if let Err(fault) = self.handle_failure(error, &mut failures) {
                         let is_stuck = local_ranks.quiesce(FAULT_QUIESCE_TIMEOUT).await.is_err();
                         return Err(self.fault_error(fault, is_stuck));
                     }
@@ -437,7 +445,7 @@ impl Context {
     }
 
     /// Runs one epoch. The ranks leave it early if their pools are to be resized.
-    async fn run_epoch(&self, local_ranks: &mut LocalRanks<'_>, references: &mut References) -> EpochOutcome {
+    async fn run_epoch(&self, local_ranks: &mut LocalRanks<'_>) -> EpochOutcome {
         let pool = local_ranks.pool;
         let leave = local_ranks.leave.clone();
         let leave_to_resize = async {
@@ -448,7 +456,7 @@ impl Context {
         };
         let epoch = async {
             match self.options.ranks.ranks.start {
-                0 => lead::lead(self, local_ranks, references).await,
+                0 => lead::lead(self, local_ranks).await,
                 _ => follow::follow(self, local_ranks).await,
             }
         };
@@ -460,7 +468,7 @@ impl Context {
     }
 
     /// Logs and counts the failure of an epoch. Returns a fault if no further one is to be tried.
-    fn handle_failure(&self, error: EpochError, failures: &mut Failures, references: &References) -> Result<(), Fault> {
+    fn handle_failure(&self, error: EpochError, failures: &mut Failures) -> Result<(), Fault> {
         let reason = match error {
             EpochError::Fault(fault) => {
                 if fault == Fault::Canary {
@@ -473,7 +481,8 @@ impl Context {
                 failures.unproven += 1;
                 // with other processes, the cause may be one that is restarting
                 let is_alone = self.options.ranks.ranks.len() == self.options.ranks.world_size;
-                if is_alone && references.canary.is_none() && failures.unproven == MAX_UNPROVEN_EPOCHS {
+                let has_served = self.record.borrow().canary.is_some();
+                if is_alone && !has_served && failures.unproven == MAX_UNPROVEN_EPOCHS {
                     return Err(Fault::FirstStepFails { attempts: failures.unproven, reason });
                 }
                 reason

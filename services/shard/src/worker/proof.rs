@@ -1,17 +1,17 @@
 //! The steps with which the ranks of a new epoch prove themselves, before gateways rely on them:
 //! 1. On GPUs, the check at load compares their first layers with the CPU's, and tests the prefix cache.
 //! 2. The probe passes through the whole model. It measures the speed, and its first conversation is the canary.
-//! 3. Until the replica has served, the known answers are scored.
+//! 3. The first proof scores the known answers. In later ones, the canary must have the bits that it had then.
 //! 4. The canary must have the bits that it has on the replicas that serve the same fingerprint (`canaries`).
 //!
 //! If varying bits are allowed, results only have to be close, and replicas do not compare their canaries.
 //!
-//! The proof runs in every epoch, because a worker may have returned with another GPU, file or build. The timeouts of
-//! steps follow from the speed that it measures.
+//! The proof runs in every epoch, because a worker may have returned with another GPU, file or build, and because a wake
+//! copies the weights anew. The timeouts of steps follow from the speed of the probe.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use checkpoint::{Digest, Phase};
@@ -33,19 +33,33 @@ use crate::known_answers::{self, AnswerFile, AnswerReading};
 use crate::leader::{Canary, ComputeStep};
 use crate::metrics;
 
-/// The results that a leader compares its ranks with. They outlive epochs.
+/// The results that a leader compares its ranks with. They belong to one set of files, and outlive epochs and a sleep.
 #[derive(Default)]
-pub(super) struct References {
-    /// None on CPUs.
-    pub(super) load_check: Option<Arc<LoadCheck>>,
-    /// The canary's bits in the first epoch that has served; None before.
-    pub(super) canary: Option<Canary>,
+pub(crate) struct References {
+    /// Empty on CPUs.
+    pub(super) load_check: OnceLock<Arc<LoadCheck>>,
+    first_proof: OnceLock<FirstProof>,
 }
 
-/// The measurement of the probe.
+/// The results of the first proof that has succeeded.
+struct FirstProof {
+    canary: Canary,
+    /// The number of tokens of the probe, and its duration.
+    speed: (usize, Duration),
+    known_answers: AnswerSummary,
+}
+
+/// The outcome of all known answers. Both parts are None if there are none.
+struct AnswerSummary {
+    worst: Option<KnownAnswerResult>,
+    max_error: Option<f32>,
+}
+
+/// The outcome of the probe.
 pub(super) struct Probe {
-    pub(super) tokens: usize,
-    pub(super) duration: Duration,
+    /// A number of tokens, and their duration.
+    pub(super) speed: (usize, Duration),
+    pub(super) canary: Canary,
     /// The result of the canary, as other replicas compare it.
     pub(super) bits: CanaryBits,
 }
@@ -76,23 +90,30 @@ const FIRST_STEP_TOKENS: usize = 8192;
 // === impl Proof ===
 
 impl Proof<'_, '_> {
-    /// Runs all steps. The first proof that succeeds stores the canary.
-    pub(super) async fn run(&mut self, references: &mut References) -> Result<Probe, EpochError> {
-        let _phase = Phase::start(format!("running the first steps of {}", self.context.options.replica), false);
-        if let Some(check) = &references.load_check {
+    /// Runs all steps.
+    pub(super) async fn run(&mut self) -> Result<Probe, EpochError> {
+        let Context { options, references, .. } = self.context;
+        let _phase = Phase::start(format!("running the first steps of {}", options.replica), false);
+        if let Some(check) = references.load_check.get() {
             self.check_at_load(check).await?;
         }
 
-        let (probe, canary) = self.probe().await?;
-        match &references.canary {
-            Some(first) if !first.matches(&canary.partials) => return Err(Fault::Canary.into()),
-            Some(_) => {}
+        // GPUs show their speed only in a full step, which would be a large part of each wake
+        let is_on_gpus = !options.ranks.is_on_cpus();
+        let probe = self.probe(is_on_gpus && references.first_proof.get().is_none()).await?;
+        let first = match references.first_proof.get() {
+            Some(first) if !first.canary.matches(&probe.canary.partials) => return Err(Fault::Canary.into()),
+            Some(first) => first,
             None => {
-                self.check_known_answers().await?;
-                references.canary = Some(canary);
+                let known_answers = self.check_known_answers().await?;
+                let first = FirstProof { canary: probe.canary, speed: probe.speed, known_answers };
+                references.first_proof.get_or_init(|| first)
             }
-        }
-        Ok(probe)
+        };
+        first.known_answers.publish(self.context);
+
+        let speed = if is_on_gpus { first.speed } else { probe.speed };
+        Ok(Probe { speed, canary: first.canary.clone(), bits: probe.bits })
     }
 
     /// Waits for a future, and sends heartbeats to the other workers meanwhile.
@@ -153,8 +174,8 @@ impl Proof<'_, '_> {
     }
 
     /// Lets the whole model compute one step, and checks that all ranks agree.
-    async fn probe(&mut self) -> Result<(Probe, Canary), EpochError> {
-        let (batch, ids) = probe_batch(&self.context.options);
+    async fn probe(&mut self, is_full: bool) -> Result<Probe, EpochError> {
+        let (batch, ids) = probe_batch(&self.context.options, is_full);
         let tokens = batch.tokens.len();
         let results = self.compute(Arc::new(batch), Pass::Model).await?;
 
@@ -171,7 +192,7 @@ impl Proof<'_, '_> {
         };
         let bits = canary_bits(ids.len(), &outputs);
         let canary = self.canary(ids, &results);
-        Ok((Probe { tokens, duration: results.duration, bits }, canary))
+        Ok(Probe { speed: (tokens, results.duration), canary, bits })
     }
 
     /// Returns the first conversation of a step, which has these ids, with its results.
@@ -181,7 +202,7 @@ impl Proof<'_, '_> {
         Canary { ids, labels, partials: Partials::gather(&results.ranks, 0), allows_varying_bits }
     }
 
-    async fn check_known_answers(&mut self) -> Result<(), EpochError> {
+    async fn check_known_answers(&mut self) -> Result<AnswerSummary, EpochError> {
         let options = &self.context.options;
         let precision = match options.ranks.computes.first().map(|compute| (compute.dtype, compute.arithmetic)) {
             Some((_, Arithmetic::Int8)) => Precision::Int8,
@@ -202,13 +223,8 @@ impl Proof<'_, '_> {
             reading.warn_of_unchecked();
         }
 
-        // gateways read it with the next change of the rank's state, so it costs the registry no write of its own
         let worst = results.into_iter().max_by(|a, b| a.verdict.cmp(&b.verdict).then(a.error.total_cmp(&b.error)));
-        self.context.record.send_if_modified(|record| {
-            record.known_answers = worst;
-            false
-        });
-        Ok(())
+        Ok(AnswerSummary { max_error: worst.is_some().then_some(max_error as f32), worst })
     }
 
     /// Returns a reading that the replica reproduces, or else one that passes, or else the first, with its scores.
@@ -318,6 +334,22 @@ impl Proof<'_, '_> {
     }
 }
 
+// === impl AnswerSummary ===
+
+impl AnswerSummary {
+    /// Puts the outcome into the metrics and the record of a worker, which are new after a wake.
+    fn publish(&self, context: &Context) {
+        if let Some(error) = self.max_error {
+            metrics::record_known_answer_error(&context.options.replica, error);
+        }
+        // gateways read it with the next change of the rank's state, so it costs the registry no write of its own
+        context.record.send_if_modified(|record| {
+            record.known_answers.clone_from(&self.worst);
+            false
+        });
+    }
+}
+
 // === impl StepResults ===
 
 impl StepResults {
@@ -394,9 +426,8 @@ fn proof_labels(config: &Config) -> Option<Arc<[u32]>> {
     (config.output == Output::Labels).then(|| labels.collect())
 }
 
-/// Creates the probe, and returns it with the ids of its first conversation. On CPUs it has no other. On GPUs it has
-/// the maximum size, to prove that it fits into their memory.
-fn probe_batch(options: &WorkerOptions) -> (PackedBatch, Arc<[u32]>) {
+/// Creates the probe, and returns it with the ids of its first conversation. It has others only if it is to be full.
+fn probe_batch(options: &WorkerOptions, is_full: bool) -> (PackedBatch, Arc<[u32]>) {
     let config = &options.ranks.config;
     let max_length = config.max_positions.min(options.step_tokens);
     let ids =
@@ -406,7 +437,7 @@ fn probe_batch(options: &WorkerOptions) -> (PackedBatch, Arc<[u32]>) {
     let mut packer = Packer::default();
     packer.push(Arc::clone(&canary));
 
-    if !options.ranks.is_on_cpus() {
+    if is_full {
         for start in (canary.len()..options.step_tokens).step_by(max_length) {
             packer.push(ids(start, max_length.min(options.step_tokens - start)));
         }

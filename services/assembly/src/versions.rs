@@ -243,13 +243,13 @@ impl VersionOpener {
 
 impl VersionFiles for VersionOpener {
     fn open(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
-        let mut options = self.check(source, content)?;
-        self.replica.weights.place([&mut options]).map_err(|error| error.to_string())?;
-        Ok(options)
+        self.open_version(source, content).map_err(|error| error.to_string())
     }
 
-    fn check(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
-        self.open_version(source, content).map_err(|error| error.to_string())
+    fn place(&self, options: &mut WorkerOptions) -> Result<(), String> {
+        // a plan from before a sleep may have raised the timeouts for weights on disk
+        options.patience = self.replica.timeouts;
+        self.replica.weights.place([options]).map_err(|error| error.to_string())
     }
 
     fn digests(&self, source: &WeightsSource) -> Result<Option<SourceDigests>, String> {

@@ -34,7 +34,7 @@ use self::check::FileCheck;
 pub use self::content::read_record;
 use self::content::{ContentRecord, REGISTRY_TIMEOUT};
 pub use self::model::{HostOptions, HostedModel, SourceDigests, VersionFiles};
-use self::opened::OpenedVersion;
+use self::opened::{OpenedVersion, StoppedVersions};
 use self::sleeper::Sleeper;
 use crate::fault::Fault;
 use crate::readiness::VersionStates;
@@ -48,6 +48,7 @@ pub struct Host {
     options: HostOptions,
     /// The version of the settings, if it was opened at the start.
     configured: Option<OpenedVersion>,
+    stopped: StoppedVersions,
     files: Arc<dyn VersionFiles>,
     contents: ContentRecord,
     adapters: ServedAdapters,
@@ -99,6 +100,7 @@ impl Host {
             adapters: ServedAdapters::default(),
             options,
             configured: configured.map(OpenedVersion::new),
+            stopped: StoppedVersions::default(),
             files,
             registry,
             network,
@@ -352,14 +354,15 @@ impl Host {
             let problem = match self.open_version(source, &stop).await {
                 None => return Ok(Ended::Finished),
                 Some(Err(problem)) => problem,
-                Some(Ok(options)) => {
-                    match self.run_pinned(source, OpenedVersion::new(options.clone()), port, &stop).await {
-                        Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
-                            self.contents.explain(&error, &options).await
-                        }
-                        ended => return ended,
+                Some(Ok(version)) => match self.run_pinned(source, version.clone(), port, &stop).await {
+                    Err(error) if !error.is_fatal() && !matches!(error, Error::Fault { .. }) => {
+                        self.contents.explain(&error, &version.options).await
                     }
-                }
+                    ended => {
+                        self.stopped.insert(source, version);
+                        return ended;
+                    }
+                },
             };
 
             tracing::error!(generation = source.generation, problem, "cannot load the version, trying again later");
@@ -372,17 +375,26 @@ impl Host {
         }
     }
 
-    /// Finds the files of a version, and checks that gateways can use it. Returns None if it was told to stop.
+    /// Finds the files of a version, unless it has slept and they are unchanged. Checks that gateways can use it, and
+    /// plans its memory. Returns None if it was told to stop.
     async fn open_version(
         &self,
         source: &VersionSource,
         stop: &CancellationToken,
-    ) -> Option<Result<WorkerOptions, String>> {
+    ) -> Option<Result<OpenedVersion, String>> {
         let membership = self.announce(&self.replica_name(source), source.generation, String::new());
         let files = Arc::clone(&self.files);
         let content = self.contents.expected(source.generation);
         let weights = source.weights.clone();
-        let opening = tokio::task::spawn_blocking(move || files.open(&weights, content.as_ref()));
+        let stopped = self.stopped.take(source);
+        let opening = tokio::task::spawn_blocking(move || {
+            let mut version = match stopped.filter(OpenedVersion::is_unchanged) {
+                Some(version) => version,
+                None => OpenedVersion::new(files.open(&weights, content.as_ref())?),
+            };
+            files.place(&mut version.options)?;
+            Ok(version)
+        });
         let opened = stop.run_until_cancelled(opening).await;
         membership.release(RELEASE_TIMEOUT).await;
 
@@ -473,6 +485,10 @@ impl RunningVersions {
         }
 
         let wanted = wanted_versions(record, &self.host.options.replica, self.host.options.generation);
+        if !record.asleep {
+            self.host.stopped.retain(&wanted);
+        }
+
         let (stopping, running): (Vec<_>, Vec<_>) = self.held.iter().partition(|(_, held)| held.stop.is_cancelled());
         let running = running.into_iter().map(|(generation, held)| (*generation, held.source.clone())).collect();
         let plan = HostPlan::new(wanted, &running, !stopping.is_empty());

@@ -59,7 +59,7 @@ impl Host {
         let files = Arc::clone(&self.files);
         let expected = self.contents.expected(source.generation);
         let weights = source.weights.clone();
-        let checked = spawn_blocking(move || files.check(&weights, expected.as_ref())).await;
+        let checked = spawn_blocking(move || files.open(&weights, expected.as_ref())).await;
         let options = checked.unwrap_or_else(|_| Err("opening its files failed".to_owned()))?;
 
         let options = self.contents.identify(source.generation, options).await;

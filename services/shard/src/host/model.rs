@@ -62,12 +62,12 @@ pub trait VersionFiles: Send + Sync {
     /// The reason why it cannot be loaded, for people.
     fn open(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String>;
 
-    /// Does the same, but does not require that memory is free for the version.
+    /// Plans the place of an opened version's weights, by the memory that is free now.
     ///
     /// # Errors
-    /// The reason why it cannot be loaded, for people.
-    fn check(&self, source: &WeightsSource, content: Option<&WeightsContent>) -> Result<WorkerOptions, String> {
-        self.open(source, content)
+    /// The reason why they do not fit, for people.
+    fn place(&self, _options: &mut WorkerOptions) -> Result<(), String> {
+        Ok(())
     }
 
     /// Returns the digests of the files at a source; None if weights would have to be downloaded.

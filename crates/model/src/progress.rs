@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use crate::error::{Error, Result};
 
-/// The progress of a rank. Other threads read it, and cancel steps through it.
+/// The progress of a rank. Other threads read it, and cancel the load or steps through it.
 #[derive(Debug, Default)]
 pub struct StepProgress {
     /// Number of blocks of rows that have passed a layer in the current step, and the number at its end.
@@ -36,7 +36,7 @@ impl StepProgress {
         self.read_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// Makes the current step and all later ones fail, or permits steps again.
+    /// Makes the load, the current step and all later ones fail, or permits steps again.
     pub fn set_cancelled(&self, is_cancelled: bool) {
         self.is_cancelled.store(is_cancelled, Relaxed);
     }

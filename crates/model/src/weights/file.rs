@@ -199,7 +199,9 @@ impl WeightFile {
 
         match self.checksums.get() {
             Some(checksums) if !checksums.confirm(extent, checksum) => Err(self.changed("has changed")),
-            _ => Ok(()),
+            Some(_) => Ok(()),
+            // a load ends here if it is cancelled
+            None => self.progress.tick(),
         }
     }
 

@@ -55,7 +55,8 @@ use proto::shard::v1::{RankRecord, RankState, VersionDetails};
 use runtime::net::Listener;
 use runtime::{Ended, Network};
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -158,6 +159,8 @@ const MAX_UNPROVEN_EPOCHS: usize = 3;
 const MAX_ABORTS: usize = 4;
 /// Time limit for ranks to return from their steps after a fault.
 const FAULT_QUIESCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit for a cancelled load to free its memory. It may hang in a read.
+const CANCELLED_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for releasing the claims in the registry.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -350,10 +353,15 @@ impl Context {
 
         // declared before the ranks, so that their memory is free when its account is closed
         let mut pool = self.open_pool().await?;
-        let ranks = tokio::select! {
-            loaded = self.load(&mut pool) => loaded?,
-            () = self.stop.cancelled() => return Ok(Ended::Finished),
+        let mut loading = JoinSet::new();
+        let loaded = tokio::select! {
+            loaded = self.stop.run_until_cancelled(self.load(&mut pool, &mut loading)) => loaded,
             error = self.membership.refused() => return Err(error.into()),
+        };
+        let Some(ranks) = loaded.filter(|_| !self.stop.is_cancelled()).transpose()? else {
+            // a sleep returns when this worker has left, and the trainer then needs the memory
+            let _ = timeout(CANCELLED_LOAD_TIMEOUT, loading.join_next()).await;
+            return Ok(Ended::Finished);
         };
         self.counters.follow(&ranks);
         for warning in ranks.warnings() {
@@ -380,16 +388,18 @@ impl Context {
     }
 
     /// Loads the ranks and gives them their pools. Meanwhile the CPU computes its side of the check at load.
-    async fn load(&self, pool: &mut WorkerPool) -> Result<Ranks, Error> {
+    async fn load(&self, pool: &mut WorkerPool, loading: &mut JoinSet<Result<Ranks, Error>>) -> Result<Ranks, Error> {
         pool.account.make_room().await;
 
         let options = self.options.ranks.clone();
-        let loading = spawn_blocking(move || Ranks::load(&options));
+        let stop = self.stop.clone();
+        loading.spawn_blocking(move || Ranks::load(&options, &stop));
         let options = self.options.clone();
         let checking = spawn_blocking(move || load_check::get_or_compute(&options));
 
-        let stopped = |_| Error::RankStopped(self.options.ranks.ranks.start);
-        let ranks = loading.await.map_err(stopped)??;
+        let first_rank = self.options.ranks.ranks.start;
+        let stopped = |_| Error::RankStopped(first_rank);
+        let ranks = loading.join_next().await.and_then(Result::ok).ok_or(Error::RankStopped(first_rank))??;
         let load_check = checking.await.map_err(stopped)??;
         self.options.files.stamps.check_unchanged()?;
         if let Some(load_check) = load_check {

@@ -57,8 +57,9 @@ const LOADING: &str = "replicas are loading the weights";
 
 /// Time after which a missing rank no longer counts as late.
 const MIN_BROKEN_TIME: Duration = Duration::from_secs(10);
-/// Interval at which the progress is read.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Bounds of the interval at which the progress is read.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Time limit for the response to a change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -335,7 +336,8 @@ impl ModelClient {
                 "{message}: {done} of {total} have finished after {limit:?} (--timeout); they go on, and `assay models \
                  list` shows their state"
             );
-            sleep(POLL_INTERVAL).await;
+            // a trainer may wait for this in every step, so a pause adds at most 2 % to the time
+            sleep((self.started.elapsed() / 50).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
         }
     }
 }

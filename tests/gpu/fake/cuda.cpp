@@ -12,6 +12,8 @@
 //   FAKE_CUDA_FAULT    a file that injects a fault when it is created: see `Faults`
 //   FAKE_CUDA_REPORT   the file for incorrect use of the driver, and for objects that are left at the end
 //   FAKE_CUDA_TIMELINE the file for the operations of each stream: "GPU STREAM FROM TO WHAT", in microseconds
+//   FAKE_CUDA_BLOCKING  if set, the calling thread does the work of a stream, and the timeline also has the allocations.
+//                      All other time is then the program's own. Only for single ranks
 #include "fake.h"
 
 #include <dlfcn.h>
@@ -64,6 +66,26 @@ int capability() {
 
 bool is_turing() { return capability() < 80; }
 
+bool is_blocking() {
+    static const bool is_set = getenv("FAKE_CUDA_BLOCKING");
+    return is_set;
+}
+
+// Adds an operation that ends now to the timeline.
+void note(int device, int stream, const std::string& name, Clock::time_point from) {
+    static const char* path = getenv("FAKE_CUDA_TIMELINE");
+    if (!path) return;
+    static std::mutex lock;
+    static std::ofstream file(path);
+    const auto time = [](auto point) { return point.time_since_epoch() / std::chrono::microseconds(1); };
+    std::lock_guard guard(lock);
+    file << device << ' ' << stream << ' ' << time(from) << ' ' << time(Clock::now()) << ' ' << name << std::endl;
+}
+
+void wait_for_bus() {
+    if (!is_blocking()) std::this_thread::sleep_for(BUS);
+}
+
 // The primary context of a GPU. Its handle never changes, as with the driver.
 struct Context {
     int device = 0;
@@ -84,6 +106,7 @@ struct Stream {
     // Work without a name is not in the timeline.
     size_t add(const std::string& name, fake::Work work) {
         std::lock_guard guard(lock);
+        if (is_blocking()) return run(name, std::move(work)), enqueued;
         queue.emplace_back(name, std::move(work));
         changed.notify_all();
         return ++enqueued;
@@ -100,7 +123,13 @@ struct Stream {
         }
         wait(until);
     }
-    void note(const std::string& name, Clock::time_point from) const;
+    void run(const std::string& name, fake::Work work) {
+        const auto from = Clock::now();
+        const int code = context->sticky ? SUCCESS : work();
+        if (code != SUCCESS) context->sticky = code;
+        work = nullptr;
+        if (!name.empty()) note(context->device, number, name, from);
+    }
     void work() {
         std::unique_lock guard(lock);
         for (;;) {
@@ -109,27 +138,13 @@ struct Stream {
             auto [name, next] = std::move(queue.front());
             queue.pop_front();
             guard.unlock();
-            const auto from = Clock::now();
-            const int code = context->sticky ? SUCCESS : next();
-            if (code != SUCCESS) context->sticky = code;
-            next = nullptr;
-            if (!name.empty()) note(name, from);
+            run(name, std::move(next));
             guard.lock();
             finished++;
             changed.notify_all();
         }
     }
 };
-
-void Stream::note(const std::string& name, Clock::time_point from) const {
-    static const char* path = getenv("FAKE_CUDA_TIMELINE");
-    if (!path) return;
-    static std::mutex lock;
-    static std::ofstream file(path);
-    const auto time = [](auto point) { return point.time_since_epoch() / std::chrono::microseconds(1); };
-    std::lock_guard guard(lock);
-    file << context->device << ' ' << number << ' ' << time(from) << ' ' << time(Clock::now()) << ' ' << name << std::endl;
-}
 
 struct Event {
     Context* context;
@@ -158,6 +173,7 @@ struct Memory {
     std::atomic<int> copying{0};  // copies in progress, for pinned memory
 
     Memory(Context* context, size_t bytes) : context(context), bytes(bytes) {
+        const auto from = Clock::now();
         const size_t page = sysconf(_SC_PAGESIZE), aligned = (bytes + ALIGNMENT - 1) / ALIGNMENT * ALIGNMENT;
         mapped = (aligned + page - 1) / page * page + page;
         map = static_cast<char*>(mmap(nullptr, mapped, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0));
@@ -168,8 +184,13 @@ struct Memory {
         memset(start, UNSET, bytes);
         memset(start + bytes, BEYOND, aligned - bytes);
         mprotect(map + mapped - page, page, PROT_NONE);
+        if (is_blocking()) note(context->device, 0, "allocation", from);
     }
-    ~Memory() { munmap(map, mapped); }
+    ~Memory() {
+        const auto from = Clock::now();
+        munmap(map, mapped);
+        if (is_blocking()) note(context->device, 0, "allocation", from);
+    }
 
     bool holds(const void* address, size_t count) const {
         const auto* from = static_cast<const char*>(address);
@@ -587,7 +608,7 @@ int cuMemFreeHost(void* address) {
 static void copy_later(Stream& stream, std::shared_ptr<Memory> pinned, void* to, const void* from, size_t bytes) {
     pinned->copying++;
     stream.add("copy", [=] {
-        std::this_thread::sleep_for(BUS);
+        wait_for_bus();
         memcpy(to, from, bytes);
         pinned->copying--;
         return SUCCESS;
@@ -606,7 +627,7 @@ int cuMemcpyHtoDAsync_v2(void* to, const void* from, size_t bytes, void* of) {
     }
     // the driver may copy pageable memory immediately, but does not guarantee it
     stream->add("copy", [=] {
-        std::this_thread::sleep_for(BUS);
+        wait_for_bus();
         memcpy(to, from, bytes);
         return SUCCESS;
     });

@@ -153,5 +153,9 @@ bench-start: ## measure downloads and the time to a first result; needs 14 GB, a
 	"$${PYTHON:-python3}" tests/benches/start/download.py "$$binary"; \
 	"$${PYTHON:-python3}" tests/benches/start/first_score.py "$$binary" $(BEFORE)
 
+bench-wake: ## measure the host's part of sleep and wake on the fake driver; needs 5 GB, and BEFORE is another program with CUDA
+	@scripts/deps.sh test; binary=$$(NVCC="$(ANY_NVCC)" scripts/stage.sh build $(RELEASE_BINARY) --features cuda); \
+	PYTHONPATH=tests/gpu:tests/gpu/command python3 tests/benches/start/wake.py "$$binary" $(BEFORE)
+
 bench-judges: ## measure how well three small models judge, and whether reasoning helps; needs 13 GB, and RESPONSES sets how many get reasons (16)
 	@binary=$$(scripts/stage.sh build $(DIST_BINARY)); tests/benches/judges/run.sh "$$binary" $(RESPONSES)

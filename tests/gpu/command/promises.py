@@ -11,7 +11,8 @@ MODELS = ("27b", "8b")
 GROUP_SIZE = 8
 F32_ERROR = 5e-5
 STAND_IN_SHARE = 0.95
-TIME_LIMITS = {"start": 30, "wake": 20}
+START_SECONDS = 15
+SLEEP_AND_WAKE_SECONDS = 3
 SAME_BITS = {"up": ["in groups", "after a cached prefix", "after wake"], "cluster": ["after a kill"]}
 # equal bits prove nothing if this number is 0
 EVIDENCE = {"after a cached prefix": "reused_tokens", "after a kill": "open_calls"}
@@ -151,10 +152,14 @@ def speed(findings: Findings) -> Promise:
 
 
 def times(findings: Findings) -> Promise:
-    name = "27b: the first score within {start} s of the start, and `wake` within {wake} s".format(**TIME_LIMITS)
-    lines = [line for which in TIME_LIMITS if (line := findings.named("27b-up", which))]
-    holds = all_hold([line["seconds"] < TIME_LIMITS[line["name"]] for line in lines])
-    return Promise("27b-up", name, holds, "; ".join(f"{line['seconds']:.1f} s" for line in lines), is_speed=True)
+    name = f"27b: the first score within {START_SECONDS} s of the start, `sleep` and `wake` in {SLEEP_AND_WAKE_SECONDS} s"
+    seconds = {line["name"]: line["seconds"] for line in findings.having("27b-up", "memory")}
+    checks = [seconds["start"] < START_SECONDS] if "start" in seconds else []
+    if "wake" in seconds:
+        checks.append(seconds["sleep"] + seconds["wake"] < SLEEP_AND_WAKE_SECONDS)
+
+    found = "; ".join(f"{which} {value:.1f} s" for which, value in seconds.items())
+    return Promise("27b-up", name, all_hold(checks), found, is_speed=True)
 
 
 # === measurements ===

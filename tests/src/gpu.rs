@@ -16,6 +16,7 @@ mod start;
 mod timeline;
 mod turns;
 mod versions;
+mod wake;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

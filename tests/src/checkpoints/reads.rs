@@ -6,20 +6,21 @@ use std::process::{Command, Stdio};
 
 use serde_json::json;
 
-use crate::support::assay::command;
+use crate::support::assay::{command, wait_until};
 use crate::support::folder::{ModelFolder, WEIGHTS};
+use crate::support::prefix_pool::{WAIT_TIMEOUT, models};
 use crate::support::process::read_bytes;
 use crate::support::up::UpServer;
 
-/// A library that prints the descriptor, the offset and the length of each large read. Such a read waits, as one of a
-/// mounted bucket does.
+/// A library that prints the descriptor, the offset and the length of each large read. A read of more than the hash's 128 KiB
+/// waits, as one of a mounted bucket does.
 const READ_LOGGER: &str = r#"
 #include <stdio.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 ssize_t pread64(int fd, void *to, size_t length, off_t offset) {
     if (length >= 1 << 16) dprintf(2, "read %d %ld %zu\n", fd, offset, length);
-    if (length >= 1 << 16) usleep(1000);
+    if (length > 1 << 17) usleep(50000);
     return syscall(SYS_pread64, fd, to, length, offset);
 }"#;
 
@@ -33,6 +34,15 @@ fn large_model() -> ModelFolder {
         }
     });
     model.set("config.json", &json!({"intermediate_size": 192 * FACTOR}))
+}
+
+/// Returns that model with [`READ_LOGGER`] in its folder, as logger.so.
+fn model_in_a_bucket() -> ModelFolder {
+    let model = large_model().write("logger.c", READ_LOGGER);
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "logger.c", "-o", "logger.so"]).current_dir(model.path());
+    assert!(compiler.status().unwrap().success());
+    model
 }
 
 #[test]
@@ -55,11 +65,7 @@ fn four_replicas_read_weights_on_tmpfs_twice() {
 /// A mounted bucket starts a new request when a descriptor goes back.
 #[test]
 fn descriptors_go_back_only_between_matrices() {
-    let model = large_model().write("logger.c", READ_LOGGER);
-    let mut compiler = Command::new("cc");
-    compiler.args(["-shared", "-fPIC", "logger.c", "-o", "logger.so"]).current_dir(model.path());
-    assert!(compiler.status().unwrap().success());
-
+    let model = model_in_a_bucket();
     let mut score = command(&["score", "--model", model.path_str(), "--threads", "4", "--max-batch-tokens", "256"]);
     let output = score.env("LD_PRELOAD", model.path().join("logger.so")).stdin(Stdio::null()).output().unwrap();
     let log = String::from_utf8_lossy(&output.stderr);
@@ -74,4 +80,27 @@ fn descriptors_go_back_only_between_matrices() {
         read_bytes += length;
     }
     assert!(read_bytes > 80_000_000 && jumps <= 15, "{jumps} jumps in {read_bytes} bytes: {log}");
+}
+
+#[test]
+fn a_sleep_during_a_wake_returns_when_the_load_has_ended() {
+    let model = model_in_a_bucket();
+    let mut up = UpServer::command(model.path(), &["--max-batch-tokens", "256"]);
+    up.env("LD_PRELOAD", model.path().join("logger.so"));
+    let server = UpServer::from_command(up);
+    let pid = server.child.id();
+    let has_rank = || {
+        let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap().flatten();
+        threads.flat_map(|thread| fs::read_to_string(thread.path().join("comm"))).any(|name| name == "rank-0\n")
+    };
+
+    models(&server, &["sleep"]);
+    let waking = command(&["models", "wake", "--endpoint", &server.endpoint]).spawn().unwrap();
+    let before = read_bytes(pid);
+    wait_until("the load has begun", WAIT_TIMEOUT, || has_rank() && read_bytes(pid) > before + (1 << 20));
+    models(&server, &["sleep"]);
+
+    assert!(!has_rank());
+    waking.wait_with_output().unwrap();
+    models(&server, &["wake"]);
 }

@@ -9,6 +9,7 @@ use tests::{EOS_PAD, golden, repo_root};
 use crate::support::adapters;
 use crate::support::assay::{assay, golden_rows, jsonl, score};
 use crate::support::folder::{ModelFolder, question};
+use crate::support::prefix_pool::models;
 use crate::support::up::UpServer;
 
 const ANSWERS: &str = "known_answers.jsonl";
@@ -21,6 +22,12 @@ fn answers(rows: &[Value], shift: f64) -> String {
 
 fn with_answers(name: &str, shift: f64) -> ModelFolder {
     ModelFolder::copy_golden(name).write(ANSWERS, answers(&golden_rows(name), shift))
+}
+
+fn reported_error(server: &UpServer) -> f32 {
+    let (_, metrics) = server.get("/metrics");
+    let line = metrics.lines().find(|line| line.starts_with("assay_shard_known_answer_error{")).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 #[test]
@@ -47,9 +54,20 @@ fn the_flag_takes_the_place_of_the_folders_file() {
     let file = folder.path().join("right.jsonl");
     let server = UpServer::start(folder.path(), &["--known-answers", file.to_str().unwrap()]);
 
-    let (_, metrics) = server.get("/metrics");
-    let line = metrics.lines().find(|line| line.starts_with("assay_shard_known_answer_error{")).unwrap();
-    assert!(line.rsplit(' ').next().unwrap().parse::<f32>().unwrap() < 0.001, "{line}");
+    assert!(reported_error(&server) < 0.001);
+}
+
+#[test]
+fn the_outcome_stays_through_a_sleep() {
+    let folder = with_answers("qwen3", 0.0005);
+    let server = UpServer::start(folder.path(), &[]);
+    let before = reported_error(&server);
+    models(&server, &["sleep"]);
+    models(&server, &["wake"]);
+
+    assert!(before > 0.0 && reported_error(&server).to_bits() == before.to_bits());
+    let status = assay(&["status", "--json", "--endpoint", &server.endpoint], b"").stdout;
+    assert!(status.contains(ANSWERS), "{status}");
 }
 
 #[test]

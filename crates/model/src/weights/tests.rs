@@ -107,6 +107,42 @@ fn f32_is_kept_as_it_is() {
 }
 
 #[test]
+fn panels_for_a_device_are_the_same_in_order_and_in_parallel() {
+    use architecture::Dtype::{Bf16, F32};
+    const SHAPE: [usize; 2] = [700, 1000];
+    let tensors = [("m", Dtype::BF16, &SHAPE[..], encode(Dtype::BF16, (0..SHAPE[0] * SHAPE[1]).map(sample_value)))];
+
+    for (is_parallel, dtype, columns) in [false, true]
+        .into_iter()
+        .flat_map(|is_parallel| [(is_parallel, Bf16, 0..1000), (is_parallel, Bf16, 8..608), (is_parallel, F32, 8..608)])
+    {
+        let (_folder, weights) = checkpoint(&tensors);
+        if is_parallel {
+            weights.compare_reads();
+        }
+
+        let slice = MatrixSlice { name: "m".into(), shape: SHAPE, rows: Rows::strided(3, 300, 350, 2), columns };
+        let mut found = Vec::new();
+        let mut sink = |offset, len, read: device_layout::ReadPanel<'_>| {
+            assert_eq!(offset, found.len());
+            let mut panel = vec![0; len];
+            let checksum = read(&mut panel)?;
+            found.extend_from_slice(&panel);
+
+            assert!(checksum.matches(&panel));
+            panel[len - 1] ^= 1;
+            assert!(!checksum.matches(&panel));
+            Ok(())
+        };
+        weights.read_for_device(&slice, dtype, &mut sink).unwrap();
+
+        let row_values = |row| slice.columns.clone().map(move |column| sample_value(row * SHAPE[1] + column));
+        let expected = crate::numbers::to_bytes(dtype, (3..303).chain(353..653).flat_map(row_values));
+        assert!(found == expected, "{is_parallel} {dtype} {:?}", slice.columns);
+    }
+}
+
+#[test]
 fn a_matrix_longer_than_one_read_is_read_in_order() {
     for dtype in DTYPES {
         let shape = [700, 1001];

@@ -27,7 +27,7 @@ from .rows import TOKENIZER_FORMAT, Messages, Row
 from .substitutes import Missing
 from .trl_numbers import NumberFunctions, Numbers, unverifiable
 from .trl_text import as_generated
-from .trl_tools import tools_of_rollout_loop, tools_of_trainer
+from .trl_tools import rollout_loop_as_trainer, tools_of_rollout_loop, tools_of_trainer
 
 Texts = Sequence[str] | Sequence[Messages]
 Function = TypeVar("Function", bound="_Function")
@@ -149,7 +149,8 @@ class _Function:
         served = self._rewards.served
         # a format of the caller takes the place of the server's policy
         served = replace(served, policy_format=self._rewards.policy_format(arguments) or "auto")
-        completions = as_generated(prompts, completions, _trainer(arguments), served, arguments)
+        trainer = _trainer(arguments) or rollout_loop_as_trainer(self)
+        completions = as_generated(prompts, completions, trainer, served, arguments)
         rows: list[Row] = [{**row, **own} for row, own in zip(conversations(prompts, completions), fields, strict=True)]
         return self._with_format(rows, arguments)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 import os
 import pickle
@@ -12,7 +13,7 @@ import subprocess
 import sys
 import threading
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, pstdev
 from types import SimpleNamespace
 from typing import Any
 
@@ -21,6 +22,7 @@ import pytest
 from assay_reward import serve
 from assay_reward.trl import AsyncRewardFunction, RewardFunction, conversations
 from fake import Gateway, failed
+from recipes.common import guide_reward
 from served import LANGUAGE_MODEL, MODEL, Assay, assay_score, binary, free_port, is_listening, wait_until
 from test_examples import SOURCE, run
 
@@ -359,6 +361,49 @@ def test_tools_reach_the_model_under_the_asynchronous_trainer(
         )
         expected = client.score(messages=prompt + completion, tools=[transformers.utils.get_json_schema(Dice().roll)])
         assert asyncio.run(loop._calculate_rewards(group))[0][0] == expected.score
+
+
+@pytest.mark.usefixtures("command")
+@pytest.mark.parametrize("has_url", [True, False], ids=["url", "file"])
+def test_the_asynchronous_trainer_trains_on_the_rewards_of_assay(policy: Path, tmp_path: Path, has_url: bool) -> None:
+    stand_ins = pytest.importorskip("async_grpo")
+    thinker = shutil.copytree(policy, tmp_path / "thinker")
+    (thinker / "chat_template.jinja").write_text(TEMPLATE.replace("assistant\n", "assistant\n<think>"))
+    tokenizer = transformers.AutoTokenizer.from_pretrained(thinker)
+    reward = tmp_path / "quality.toml"
+    reward.write_text(guide_reward(policy=thinker))
+    prompts = [[{"role": "user", "content": f"What is {number} - 4?"}] for number in range(12, 16)]
+    numbers = itertools.count()
+
+    def generate(_: list[int]) -> Any:
+        number = next(numbers)
+        return tokenizer.encode(f"Hm.</think>It is {number}.<|im_end|>" if number % 4 else f"Is it {number}, or")
+
+    with serve(reward, shared=False) as client, stand_ins.without_gpu(generate) as vllm:
+        function = RewardFunction(client.url, model="quality") if has_url else RewardFunction(reward)
+        settings = trl.AsyncGRPOConfig(tmp_path, use_cpu=True, bf16=False, vllm_server_base_url=vllm)
+        trainer = trl.AsyncGRPOTrainer(
+            str(thinker), function, settings, datasets.Dataset.from_dict({"prompt": prompts})
+        )
+        with function:
+            samples = stand_ins.trained_samples(trainer)
+
+        groups: dict[int, list[tuple[float, float]]] = {}
+        for sample in samples:
+            answer = tokenizer.decode(sample["input_ids"]).partition("</think>")[2].removesuffix("<|im_end|>")
+            messages = [*prompts[sample["group_id"] % len(prompts)], {"role": "assistant", "content": answer}]
+            expected = client.score(messages=messages).score if answer else -50
+            assert sample["metrics"]["reward_trained"] == expected
+            groups.setdefault(sample["group_id"], []).append((expected, sample["advantage"]))
+
+    # the end of the training cuts off the last groups
+    whole = [group for group in groups.values() if len(group) == settings.num_generations]
+    assert len(whole) >= len(prompts) * settings.num_train_epochs
+    for group in whole:
+        rewards, trained = zip(*group, strict=True)
+        assert trained == pytest.approx([(each - fmean(rewards)) / pstdev(rewards) for each in rewards], abs=1e-6)
+    assert trainer.state.log_history[0]["rewards/quality/mean"]
+    assert trainer.state.log_history[0]["grad_norm"] > 0
 
 
 @pytest.mark.usefixtures("command")

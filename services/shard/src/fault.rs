@@ -88,8 +88,9 @@ pub enum Fault {
     ModelCard(String),
     /// The canary does not have the bits that it had at the start.
     #[error(
-        "the replica is faulty: its canary has other bits than at the start; test the memory and the devices of its \
-         machines, and then restart the process (docs/runbook.md#assayreplicaisfaulty)"
+        "the replica is faulty: its canary has other bits than at the start; unless its weights were overwritten \
+         in a sleep, test the memory and the devices of its machines, and then restart the process \
+         (docs/runbook.md#assayreplicaisfaulty)"
     )]
     Canary,
     /// The canary does not have the bits of a replica that already serves the same fingerprint.

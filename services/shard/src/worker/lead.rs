@@ -236,7 +236,7 @@ impl<'a, 'b> ServingEpoch<'a, 'b> {
         let (event_sender, events) = mpsc::channel(INBOX_CAPACITY);
         let gateways = Gateways::new(epoch.started);
         let adapters = options.fingerprints.adapters.keys().cloned().collect();
-        let leader = Leader::new(settings, Some(probe.speed)).with_adapters(adapters);
+        let leader = Leader::new(settings, Some((probe.tokens, probe.duration))).with_adapters(adapters);
         let leader = leader.with_cache(options.cache_settings(epoch.pool()));
         let leader = leader.with_readout_kind(epoch.context.lobby.readout_kind);
         let leader = leader.with_only_a_base(options.fingerprints.is_only_a_base);

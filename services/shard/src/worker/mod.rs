@@ -481,8 +481,11 @@ impl Context {
     fn handle_failure(&self, error: EpochError, failures: &mut Failures) -> Result<(), Fault> {
         let reason = match error {
             EpochError::Fault(fault) => {
-                if fault == Fault::Canary {
-                    self.devices.faulty.cancel();
+                match fault {
+                    Fault::Canary => self.devices.faulty.cancel(),
+                    // this replica's canary may be the wrong one, so the next load must not be held to it
+                    Fault::OtherCanary { .. } => self.references.forget_first_proof(),
+                    _ => {}
                 }
                 return Err(fault);
             }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use checkpoint::{Digest, Phase};
 use model::{Arithmetic, CacheCheck, Config, Dtype, LoadCheck, Output, PackedBatch, Packer, Pass, PoolSize, Sharing};
+use parking_lot::Mutex;
 use proto::shard::v1::CanaryBits;
 use proto::v1::KnownAnswerResult;
 use protocol::{
@@ -38,14 +39,12 @@ use crate::metrics;
 pub(crate) struct References {
     /// Empty on CPUs.
     pub(super) load_check: OnceLock<Arc<LoadCheck>>,
-    first_proof: OnceLock<FirstProof>,
+    first_proof: Mutex<Option<Arc<FirstProof>>>,
 }
 
 /// The results of the first proof that has succeeded.
 struct FirstProof {
-    canary: Canary,
-    /// The number of tokens of the probe, and its duration.
-    speed: (usize, Duration),
+    probe: Probe,
     known_answers: AnswerSummary,
 }
 
@@ -56,9 +55,10 @@ struct AnswerSummary {
 }
 
 /// The outcome of the probe.
+#[derive(Clone)]
 pub(super) struct Probe {
-    /// A number of tokens, and their duration.
-    pub(super) speed: (usize, Duration),
+    pub(super) tokens: usize,
+    pub(super) duration: Duration,
     pub(super) canary: Canary,
     /// The result of the canary, as other replicas compare it.
     pub(super) bits: CanaryBits,
@@ -87,6 +87,15 @@ struct StepResults {
 /// Number of tokens for which a first step on GPUs has the time `patience.first_step`.
 const FIRST_STEP_TOKENS: usize = 8192;
 
+// === impl References ===
+
+impl References {
+    /// Lets the next proof count as the first one.
+    pub(super) fn forget_first_proof(&self) {
+        *self.first_proof.lock() = None;
+    }
+}
+
 // === impl Proof ===
 
 impl Proof<'_, '_> {
@@ -100,20 +109,21 @@ impl Proof<'_, '_> {
 
         // GPUs show their speed only in a full step, which would be a large part of each wake
         let is_on_gpus = !options.ranks.is_on_cpus();
-        let probe = self.probe(is_on_gpus && references.first_proof.get().is_none()).await?;
-        let first = match references.first_proof.get() {
-            Some(first) if !first.canary.matches(&probe.canary.partials) => return Err(Fault::Canary.into()),
-            Some(first) => first,
-            None => {
-                let known_answers = self.check_known_answers().await?;
-                let first = FirstProof { canary: probe.canary, speed: probe.speed, known_answers };
-                references.first_proof.get_or_init(|| first)
-            }
-        };
-        first.known_answers.publish(self.context);
+        let first = references.first_proof.lock().clone();
+        let probe = self.probe(is_on_gpus && first.is_none()).await?;
 
-        let speed = if is_on_gpus { first.speed } else { probe.speed };
-        Ok(Probe { speed, canary: first.canary.clone(), bits: probe.bits })
+        let Some(first) = first else {
+            let known_answers = self.check_known_answers().await?;
+            known_answers.publish(self.context);
+            *references.first_proof.lock() = Some(Arc::new(FirstProof { probe: probe.clone(), known_answers }));
+            return Ok(probe);
+        };
+        if !first.probe.canary.matches(&probe.canary.partials) {
+            return Err(Fault::Canary.into());
+        }
+
+        first.known_answers.publish(self.context);
+        Ok(if is_on_gpus { first.probe.clone() } else { probe })
     }
 
     /// Waits for a future, and sends heartbeats to the other workers meanwhile.
@@ -192,7 +202,7 @@ impl Proof<'_, '_> {
         };
         let bits = canary_bits(ids.len(), &outputs);
         let canary = self.canary(ids, &results);
-        Ok(Probe { speed: (tokens, results.duration), canary, bits })
+        Ok(Probe { tokens, duration: results.duration, canary, bits })
     }
 
     /// Returns the first conversation of a step, which has these ids, with its results.

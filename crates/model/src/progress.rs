@@ -59,6 +59,11 @@ impl StepProgress {
     /// Records other work. Fails if the step is cancelled.
     pub(crate) fn tick(&self) -> Result<()> {
         self.ticks.fetch_add(1, Relaxed);
+        self.check_cancelled()
+    }
+
+    /// Fails if the load or the step is cancelled.
+    pub(crate) fn check_cancelled(&self) -> Result<()> {
         if self.is_cancelled.load(Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
     }
 }

@@ -83,7 +83,7 @@ fn descriptors_go_back_only_between_matrices() {
 }
 
 #[test]
-fn a_sleep_during_a_wake_returns_when_the_load_has_ended() {
+fn a_sleep_cancels_the_load_of_a_wake_and_waits_for_its_end() {
     let model = model_in_a_bucket();
     let mut up = UpServer::command(model.path(), &["--max-batch-tokens", "256"]);
     up.env("LD_PRELOAD", model.path().join("logger.so"));
@@ -95,12 +95,14 @@ fn a_sleep_during_a_wake_returns_when_the_load_has_ended() {
     };
 
     models(&server, &["sleep"]);
-    let waking = command(&["models", "wake", "--endpoint", &server.endpoint]).spawn().unwrap();
     let before = read_bytes(pid);
+    let waking = command(&["models", "wake", "--endpoint", &server.endpoint]).spawn().unwrap();
     wait_until("the load has begun", WAIT_TIMEOUT, || has_rank() && read_bytes(pid) > before + (1 << 20));
     models(&server, &["sleep"]);
 
     assert!(!has_rank());
+    let passes = (read_bytes(pid) - before) as f64 / model.path().join(WEIGHTS).metadata().unwrap().len() as f64;
+    assert!(passes < 0.9, "{passes}");
     waking.wait_with_output().unwrap();
     models(&server, &["wake"]);
 }

@@ -140,7 +140,7 @@ impl Weights {
             // a copy from another GPU is progress too
             if !is_read {
                 tensor.file.progress.count_read(rows.len() * file_row_bytes);
-                tensor.file.progress.tick()?;
+                tensor.file.progress.check_cancelled()?;
             }
         }
         Ok(())

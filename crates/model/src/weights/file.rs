@@ -199,9 +199,7 @@ impl WeightFile {
 
         match self.checksums.get() {
             Some(checksums) if !checksums.confirm(extent, checksum) => Err(self.changed("has changed")),
-            Some(_) => Ok(()),
-            // a load ends here if it is cancelled
-            None => self.progress.tick(),
+            _ => self.progress.check_cancelled(),
         }
     }
 

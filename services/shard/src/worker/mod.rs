@@ -358,10 +358,16 @@ impl Context {
             loaded = self.stop.run_until_cancelled(self.load(&mut pool, &mut loading)) => loaded,
             error = self.membership.refused() => return Err(error.into()),
         };
-        let Some(ranks) = loaded.filter(|_| !self.stop.is_cancelled()).transpose()? else {
-            // a sleep returns when this worker has left, and the trainer then needs the memory
-            let _ = timeout(CANCELLED_LOAD_TIMEOUT, loading.join_next()).await;
-            return Ok(Ended::Finished);
+        let ranks = match loaded {
+            Some(Ok(ranks)) => ranks,
+            Some(Err(error)) if !self.stop.is_cancelled() => return Err(error),
+            _ => {
+                // a sleep returns when this worker has left, and the trainer then needs the memory
+                if timeout(CANCELLED_LOAD_TIMEOUT, loading.join_next()).await.is_err() {
+                    tracing::warn!(replica = self.options.replica, "a cancelled load still holds its memory");
+                }
+                return Ok(Ended::Finished);
+            }
         };
         self.counters.follow(&ranks);
         for warning in ranks.warnings() {

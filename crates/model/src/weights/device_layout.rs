@@ -6,7 +6,6 @@ use std::ops::Range;
 use architecture::{Dtype, MatrixSlice};
 use rayon::prelude::*;
 
-use super::checksums::ReadChecksums;
 use super::convert::{all_finite, convert};
 use super::low_rank::LowRank;
 use super::names::plain;
@@ -31,10 +30,10 @@ pub(crate) type ReadPanel<'a> = &'a mut dyn FnMut(&mut [u8]) -> Result<PanelChec
 /// A function that receives a panel of a slice: its offset in bytes, its length, and a function that reads it.
 pub(crate) type PanelSink<'a> = &'a mut dyn FnMut(usize, usize, ReadPanel<'_>) -> Result<()>;
 
-/// The checksum of a panel's bytes on the device.
+/// The checksum of a panel's bytes on the device: the CRC-32 of each chunk.
 pub(crate) struct PanelChecksum {
     chunk_bytes: usize,
-    sum: u64,
+    chunks: Vec<u32>,
 }
 
 /// Reads the rows of a slice in the dtype of a device.
@@ -155,51 +154,69 @@ impl PanelReader<'_> {
         (bytes / self.file_row_bytes.max(self.device_row_bytes).max(1)).max(1)
     }
 
-    /// Fills a panel with these rows, on all threads.
-    fn read(&mut self, rows: &Range<usize>, panel: &mut [u8]) -> Result<PanelChecksum> {
-        let is_converted = self.update.is_some() || self.tensor.dtype() != self.dtype;
-        let reads_chunks = !is_converted && self.tensor.file.allows_parallel_reads();
-        if is_converted {
-            self.stored.resize(rows.len() * self.file_row_bytes, 0);
-            self.tensor.read_panel(self.slice, rows.start, &mut self.stored, |_| true)?;
-        } else if !reads_chunks {
-            self.tensor.read_panel(self.slice, rows.start, panel, |_| true)?;
-        }
-
-        let chunk_rows = self.rows_in(CHUNK_BYTES);
-        let chunk_bytes = chunk_rows * self.device_row_bytes;
-        let checksums = panel.par_chunks_mut(chunk_bytes).enumerate().map(|(index, chunk)| {
-            let first_row = rows.start + index * chunk_rows;
-            if reads_chunks {
-                self.tensor.read_panel(self.slice, first_row, chunk, |_| true)?;
-            }
-
-            let is_finite = if is_converted {
-                self.convert(&self.stored[index * chunk_rows * self.file_row_bytes..], first_row, chunk)
-            } else {
-                all_finite(self.tensor.stored.dtype, chunk)
-            };
-            if is_finite { Ok(ReadChecksums::of_chunk(index, chunk)) } else { Err(self.tensor.not_finite()) }
-        });
-
-        let sum = checksums.try_reduce(|| 0, |left, right| Ok(left.wrapping_add(right)))?;
-        Ok(PanelChecksum { chunk_bytes, sum })
+    fn chunk_rows(&self) -> usize {
+        self.rows_in(CHUNK_BYTES)
     }
 
-    /// Fills a chunk from the start of `stored`, with the adapter's update. Returns false if a number is not finite,
-    /// before or after the conversion.
-    fn convert(&self, stored: &[u8], first_row: usize, chunk: &mut [u8]) -> bool {
-        let mut values = vec![0.0; chunk.len() / self.dtype.size()];
-        // numbers that are not finite stay so, and are found below
-        convert(self.tensor.stored.dtype, stored, &mut values);
-        if let Some(update) = self.update {
-            let rows = first_row..first_row + chunk.len() / self.device_row_bytes;
-            update.add_to(&rows, &self.slice.columns, &mut values);
+    fn chunk_bytes(&self) -> usize {
+        self.chunk_rows() * self.device_row_bytes
+    }
+
+    /// Fills a panel with these rows.
+    fn read(&mut self, rows: &Range<usize>, panel: &mut [u8]) -> Result<PanelChecksum> {
+        let is_converted = self.update.is_some() || self.tensor.dtype() != self.dtype;
+        let chunks = if is_converted { self.read_converted(rows, panel) } else { self.read_stored(rows.start, panel) }?;
+        Ok(PanelChecksum { chunk_bytes: self.chunk_bytes(), chunks })
+    }
+
+    /// Fills a panel with the stored bytes. Returns the checksums of its chunks.
+    fn read_stored(&self, first_row: usize, panel: &mut [u8]) -> Result<Vec<u32>> {
+        let Self { tensor, slice, .. } = *self;
+        let check = |chunk: &[u8]| {
+            if all_finite(tensor.stored.dtype, chunk) { Ok(crc32fast::hash(chunk)) } else { Err(tensor.not_finite()) }
+        };
+
+        let in_parallel = panel.par_chunks_mut(self.chunk_bytes()).enumerate().map(|(index, chunk)| {
+            if !tensor.file.allows_parallel_reads() {
+                return Ok(None);
+            }
+            tensor.read_panel(slice, first_row + index * self.chunk_rows(), chunk, |_| true)?;
+            check(chunk).map(Some)
+        });
+        if let Some(checksums) = in_parallel.collect::<Result<_>>()? {
+            return Ok(checksums);
         }
 
-        chunk.copy_from_slice(&to_bytes(self.dtype, values.iter().copied()));
+        // the page cache lacks a part of the panel
+        tensor.read_panel(slice, first_row, panel, |_| true)?;
+        panel.par_chunks(self.chunk_bytes()).map(check).collect()
+    }
+
+    /// Fills a panel with converted numbers, and adds the adapter's update. Returns the checksums of its chunks.
+    fn read_converted(&mut self, rows: &Range<usize>, panel: &mut [u8]) -> Result<Vec<u32>> {
+        self.stored.resize(rows.len() * self.file_row_bytes, 0);
+        self.tensor.read_panel(self.slice, rows.start, &mut self.stored, |_| true)?;
+
         let limit = if self.dtype == Dtype::F16 { F16_OVERFLOW } else { f32::INFINITY };
-        values.iter().all(|value| value.abs() < limit)
+        let stored = self.stored.par_chunks(self.chunk_rows() * self.file_row_bytes);
+        let chunks =
+            panel.par_chunks_mut(self.chunk_bytes()).zip(stored).enumerate().map(|(index, (chunk, stored))| {
+                let mut values = vec![0.0; chunk.len() / self.dtype.size()];
+                // numbers that are not finite stay so, and are found below
+                convert(self.tensor.stored.dtype, stored, &mut values);
+                if let Some(update) = self.update {
+                    let first_row = rows.start + index * self.chunk_rows();
+                    let rows = first_row..first_row + chunk.len() / self.device_row_bytes;
+                    update.add_to(&rows, &self.slice.columns, &mut values);
+                }
+
+                if !values.iter().all(|value| value.abs() < limit) {
+                    return Err(self.tensor.not_finite());
+                }
+                chunk.copy_from_slice(&to_bytes(self.dtype, values));
+                Ok(crc32fast::hash(chunk))
+            });
+        chunks.collect()
     }
 }
 
@@ -208,7 +225,6 @@ impl PanelReader<'_> {
 impl PanelChecksum {
     /// Returns true if a copy of the panel is intact.
     pub(crate) fn matches(&self, panel: &[u8]) -> bool {
-        let chunks = panel.par_chunks(self.chunk_bytes).enumerate();
-        chunks.map(|(index, chunk)| ReadChecksums::of_chunk(index, chunk)).reduce(|| 0, u64::wrapping_add) == self.sum
+        panel.par_chunks(self.chunk_bytes).map(crc32fast::hash).collect::<Vec<_>>() == self.chunks
     }
 }

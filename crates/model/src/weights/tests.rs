@@ -107,6 +107,20 @@ fn f32_is_kept_as_it_is() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_file_in_the_page_cache_is_read_in_parallel() {
+    const SHAPE: [usize; 2] = [1000, 1000];
+    let (_folder, weights) = checkpoint(&[("m", Dtype::F32, &SHAPE, vec![0; 4_000_000])]);
+    let is_parallel_after_a_read = || {
+        weights.matrix("m", SHAPE).unwrap();
+        weights.files[0].allows_parallel_reads()
+    };
+
+    assert!(!is_parallel_after_a_read());
+    assert!((0..100).any(|_| is_parallel_after_a_read()));
+}
+
+#[test]
 fn panels_for_a_device_are_the_same_in_order_and_in_parallel() {
     use architecture::Dtype::{Bf16, F32};
     const SHAPE: [usize; 2] = [700, 1000];

@@ -106,3 +106,18 @@ fn a_sleep_cancels_the_load_of_a_wake_and_waits_for_its_end() {
     waking.wait_with_output().unwrap();
     models(&server, &["wake"]);
 }
+
+#[test]
+fn a_sleep_on_cpus_gives_the_memory_of_the_weights_back() {
+    let model = large_model();
+    let server = UpServer::start(model.path(), &["--max-batch-tokens", "256"]);
+    let weight_bytes = model.path().join(WEIGHTS).metadata().unwrap().len() as usize;
+
+    for cycle in 0..4 {
+        let awake = server.resident_memory();
+        models(&server, &["sleep"]);
+        let asleep = server.resident_memory();
+        assert!(asleep + weight_bytes * 3 / 4 < awake, "cycle {cycle}: {asleep} of {awake} bytes stay");
+        models(&server, &["wake"]);
+    }
+}

@@ -202,7 +202,10 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
     assert_notes(&run(&job("during"), ""), &["is finished"]);
 
     assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
-    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the job has not begun: the key fingerprint is pinned");
+    // the words between the two parts depend on whether the end of the input or the refusal comes first
+    let refused = run(&job("before --retry-for 1ms"), "");
+    assert_fails(&refused, 2, "the job has not begun");
+    assert_fails(&refused, 2, "the key fingerprint is pinned");
     std::fs::write(folder.join("rows"), "{}").unwrap();
     assert_fails(&run(&job("before"), ""), 2, "cannot be compared with the weights yet");
     assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);

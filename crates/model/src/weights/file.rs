@@ -207,8 +207,13 @@ impl WeightFile {
     /// `name`.
     pub(super) fn read_chunk(&self, name: &str, index: usize, position: u64, bytes: &mut [u8]) -> Result<u64> {
         let error = |error| self.tensor_error(name, format!("cannot be read: {error}"));
+        if self.checksums.get().is_some() {
+            self.file.read_exact_at(bytes, position).map_err(error)?;
+            return Ok(ReadChecksums::of_chunk(index, bytes));
+        }
+
         self.cache_hits.count(bytes.len(), || self.file.read_exact_at(bytes, position)).map_err(error)?;
-        Ok(if self.checksums.get().is_some() { ReadChecksums::of_chunk(index, bytes) } else { 0 })
+        Ok(0)
     }
 
     fn changed(&self, finding: &str) -> Error {

@@ -401,7 +401,9 @@ impl Context {
         let stop = self.stop.clone();
         loading.spawn_blocking(move || Ranks::load(&options, &stop));
         let options = self.options.clone();
-        let checking = spawn_blocking(move || load_check::get_or_compute(&options));
+        // a wake must not wait for the lock while another version computes its check
+        let has_check = self.references.load_check.get().is_some();
+        let checking = spawn_blocking(move || if has_check { Ok(None) } else { load_check::get_or_compute(&options) });
 
         let first_rank = self.options.ranks.ranks.start;
         let stopped = |_| Error::RankStopped(first_rank);
@@ -409,7 +411,6 @@ impl Context {
         let load_check = checking.await.map_err(stopped)??;
         self.options.files.stamps.check_unchanged()?;
         if let Some(load_check) = load_check {
-            // this reference lets the next load find it
             self.references.load_check.get_or_init(|| load_check);
         }
 

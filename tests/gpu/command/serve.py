@@ -133,7 +133,7 @@ def cluster(args: argparse.Namespace, processes: Processes) -> None:
 
     with ThreadPoolExecutor(64) as threads:
         calls = [threads.submit(gateway.score, rows[i : i + GROUP_SIZE]) for i in range(0, len(rows), GROUP_SIZE)]
-        wait(calls, return_when=FIRST_COMPLETED)
+        processes.wait_until(lambda: bool(wait(calls, timeout=1, return_when=FIRST_COMPLETED).done))
         processes.kill("b")
         open_calls = sum(not call.done() for call in calls)
         report_scores("after a kill", [result for call in calls for result in call.result()], open_calls=open_calls)

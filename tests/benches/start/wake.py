@@ -43,7 +43,6 @@ class Times:
     """The seconds of a command. With two GPUs, the fake's work on one hides the host's work for the other."""
 
     host: float
-    host_processor: float
     allocations: float
     copies: float
     kernels: float
@@ -59,10 +58,6 @@ class Server:
     def score(self) -> float:
         return float(self.gateway.score([ROW])[0]["score"])
 
-    def processor_seconds(self) -> float:
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rsplit(") ")[-1].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
     def usage(self) -> str:
         status = dict(line.split(":", 1) for line in Path(f"/proc/{self.pid}/status").read_text().splitlines())
         megabytes = int(status["RssAnon"].split()[0]) / 1000
@@ -72,19 +67,17 @@ class Server:
         """Runs `assay models ACTION`, and then a call if a score is expected."""
         timeline = Path(os.environ["FAKE_CUDA_TIMELINE"])
         offset = timeline.stat().st_size
-        processor = self.processor_seconds()
         start = time.monotonic()
         subprocess.run([self.assay, "models", action, "--endpoint", self.gateway.address], check=True, capture_output=True)
         if expected_score is not None and self.score() != expected_score:
             raise RuntimeError("the score has changed")
         seconds = time.monotonic() - start
-        processor = self.processor_seconds() - processor
 
         spans = read_spans(timeline, offset)
         fake = {"allocation": 0.0, "copy": 0.0, "kernel": 0.0}
         for begin, end, name in spans:
             fake[name if name in fake else "kernel"] += end - begin
-        return Times(seconds - covered_seconds(spans), processor - sum(fake.values()), *fake.values())
+        return Times(seconds - covered_seconds(spans), *fake.values())
 
 
 def read_spans(timeline: Path, offset: int) -> list[tuple[float, float, str]]:
@@ -179,7 +172,7 @@ def main() -> None:
         folder = Path(temporary)
         install_fakes(folder)
         size = write_large_model(folder / "model") if args.cases else 0
-        columns = "".join(f"{name:>12}" for name in ("host", "its CPU", "allocations", "copies", "kernels"))
+        columns = "".join(f"{name:>12}" for name in ("host", "allocations", "copies", "kernels"))
         for assay in args.binaries:
             print(f"\n{assay}, {size / 1e9:.2f} GB\n{'medians in seconds':36}{columns}", flush=True)
             measure_cycles(assay, args.cycles)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 # Rust reads the environment only in the first two of these places (ARCHITECTURE.md)
-VARIABLE_SOURCES = ["services/cli/src/**/*.rs", "crates/collective/src/library/*.rs", "clients/python/src/**/*.py"]
+VARIABLE_SOURCES = ["services/cli/src/**/*.rs", "crates/cuda/src/library/*.rs", "clients/python/src/**/*.py"]
 # a name in quotes, unless it is a placeholder in help, a variable of the build or an option of sockets
 VARIABLE_NAME = re.compile(r'(?<!value_name = )(?<!env!\()"(?!TCP_)([A-Z][A-Z0-9]+(?:_[A-Z0-9]+)+)"')
 

@@ -68,7 +68,7 @@ def prefixed(prefix: str, *names: str) -> dict[str, list[str]]:
 DRIVER = Binding(
     header="cuda.h",
     library=None,
-    sources=["collective/src/driver.rs", "model/src/device/cuda/image.rs"],
+    sources=["cuda/src/driver.rs", "model/src/device/cuda/image.rs"],
     constants={
         "SUCCESS": ["CUDA_SUCCESS"],
         "COMPUTE_CAPABILITY_ATTRIBUTES": [f"CU_DEVICE_ATTRIBUTE_COMPUTE_CAPABILITY_{p}" for p in ("MAJOR", "MINOR")],

@@ -10,13 +10,8 @@
 //! - [`Seat`] is a rank's place in a collective that can be replaced.
 //! - `Nccl` (feature `cuda`) runs operations on the memory of GPUs, queued on a stream. Any collective can form one.
 //! - [`NcclOnly`] connects ranks only by NCCL. They use a [`Ticket`] to find each other.
-//! - [`GpuTurn`] keeps loading and unloading apart from the steps that use NCCL.
 
 mod activations;
-#[cfg(feature = "cuda")]
-pub mod driver;
-#[cfg(feature = "cuda")]
-pub mod library;
 #[cfg(feature = "cuda")]
 mod nccl;
 mod rows;
@@ -24,7 +19,6 @@ mod seat;
 mod tcp;
 mod threads;
 mod ticket;
-mod turn;
 
 #[cfg(feature = "cuda")]
 use std::sync::Arc;
@@ -35,7 +29,7 @@ use std::time::Duration;
 
 pub use activations::{Activations, LINE_BYTES};
 #[cfg(feature = "cuda")]
-use driver::CudaStream;
+use cuda::driver::CudaStream;
 #[cfg(feature = "cuda")]
 pub use nccl::{Dtype, Nccl, RowFormat};
 pub use rows::RowSplit;
@@ -43,7 +37,6 @@ pub use seat::Seat;
 pub use tcp::{Tcp, TcpGroup};
 pub use threads::{Threads, threads};
 pub use ticket::{NcclOnly, Ticket};
-pub use turn::GpuTurn;
 
 /// An error of a collective operation.
 #[derive(Debug, thiserror::Error)]

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 #[cfg(feature = "cuda")]
-use crate::driver::CudaStream;
-#[cfg(feature = "cuda")]
 use crate::nccl::{CONNECT_TIMEOUT, CommunicatorSlot, Limits, Nccl};
 use crate::{Activations, Collective, Error};
+#[cfg(feature = "cuda")]
+use cuda::driver::CudaStream;
 
 /// A place that is taken in one collective after another. It starts without a collective: operations then return
 /// [`Error::RankLeft`] with its own rank.

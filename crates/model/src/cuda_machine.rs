@@ -84,7 +84,7 @@ pub fn loaded_libraries() -> Vec<String> {
 /// Returns a message for each of NVIDIA's libraries that this process has passed over for another copy.
 pub fn skipped_libraries() -> Vec<String> {
     #[cfg(feature = "cuda")]
-    return collective::library::skipped().iter().map(|problem| format!("skipped a library: {problem}")).collect();
+    return cuda::library::skipped().iter().map(|problem| format!("skipped a library: {problem}")).collect();
     #[cfg(not(feature = "cuda"))]
     Vec::new()
 }

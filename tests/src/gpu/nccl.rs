@@ -7,10 +7,10 @@ use std::sync::{Arc, Barrier};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use collective::driver::{CudaContext, CudaDriver, CudaStream, DeviceMemory};
 use collective::{
     Activations, Collective, Dtype, Error, Nccl, RowFormat, RowSplit, Seat, Solo, Tcp, TcpGroup, threads,
 };
+use cuda::driver::{CudaContext, CudaDriver, CudaStream, DeviceMemory};
 
 use super::fake::{Machine, inject_fault, machine_variable};
 use crate::support::assay::wait_until;

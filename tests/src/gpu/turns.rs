@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use collective::driver::CudaDriver;
 use collective::{NcclOnly, Ticket};
+use cuda::driver::CudaDriver;
 use model::{Compute, Device, Dtype};
 
 use super::fake::{Machine, machine_variable};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use collective::Solo;
-use collective::driver::CudaDriver;
+use cuda::driver::CudaDriver;
 use model::{AdapterMode, AdapterRanks, Compute, Config, Device, Dtype, Footprint, Model, WeightFiles};
 use serde_json::Value;
 use tests::golden;

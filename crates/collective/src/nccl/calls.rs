@@ -9,7 +9,7 @@ use super::transfers::{LocalCopy, Transfer};
 use super::types::{cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
 use super::{Dtype, RowFormat};
 use crate::Error;
-use crate::driver::{CudaStream, DriverError};
+use cuda::driver::{CudaStream, DriverError};
 
 /// NCCL's handle of a communicator. `destroy` and `abort` take it by value, so it cannot be freed twice.
 #[derive(Debug)]

@@ -12,8 +12,8 @@ use super::calls::RankCalls;
 use super::library::{Id, Library, format_version};
 use super::types::ID_BYTES;
 use super::{Limits, Nccl};
-use crate::driver::CudaStream;
 use crate::{Collective, Error};
+use cuda::driver::CudaStream;
 
 /// Forms the communicator on this rank.
 pub(super) fn form<C: Collective + ?Sized>(

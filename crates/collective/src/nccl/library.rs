@@ -5,8 +5,9 @@ use std::ptr::null_mut;
 use std::sync::OnceLock;
 
 use super::types::{ID_BYTES, cudaStream_t, ncclComm_t, ncclConfig_t, ncclDataType_t, ncclUniqueId};
-use crate::library::Unsuitable;
-use crate::{Error, functions};
+use crate::Error;
+use cuda::functions;
+use cuda::library::Unsuitable;
 
 /// Names of the library: first the one that programs link to, then that of development packages.
 const LIBRARY_NAMES: [&str; 2] = ["libnccl.so.2", "libnccl.so"];

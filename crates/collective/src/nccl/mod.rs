@@ -26,10 +26,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::driver::CudaStream;
 use crate::{Collective, Error, RowSplit};
 use barrier::LocalBarrier;
 use calls::{Comm, RankCalls};
+use cuda::driver::CudaStream;
 use library::{Library, Status};
 pub(crate) use slot::CommunicatorSlot;
 use transfers::{LocalCopy, Transfer};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use architecture::{DeltaRuleTensors, Layer, LayerNorms, LayerTensors, ModelShard, Output, RopePairs, VectorSlice};
-use collective::GpuTurn;
+use cuda::GpuTurn;
 
 use super::adapters::AdapterLoader;
 #[cfg(feature = "trial")]

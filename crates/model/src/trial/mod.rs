@@ -142,7 +142,7 @@ pub fn describe(device: Device) -> Result<DeviceDescription> {
             let (free, total) =
                 memory.map_err(|error| Error::Device(format!("cannot query the GPU's memory: {error}")))?;
             let nccl = collective::Nccl::available().unwrap_or_else(|error| error.to_string());
-            let gpus = collective::driver::CudaDriver::get().map_or(0, |driver| driver.start().unwrap_or(0));
+            let gpus = cuda::driver::CudaDriver::get().map_or(0, |driver| driver.start().unwrap_or(0));
             Ok(DeviceDescription {
                 name: gpu.name()?,
                 gpus,

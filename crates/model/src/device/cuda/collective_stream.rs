@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use collective::driver::{CudaEvent, CudaStream, EventKind};
+use cuda::driver::{CudaEvent, CudaStream, EventKind};
 
 use super::{Gpu, failed};
 use crate::device::Enqueue;

@@ -8,9 +8,9 @@ use std::ptr::{from_ref, null_mut};
 use std::sync::OnceLock;
 
 use architecture::Dtype;
-use collective::GpuTurn;
-use collective::driver::CudaVersion;
-use collective::library::Unsuitable;
+use cuda::GpuTurn;
+use cuda::driver::CudaVersion;
+use cuda::library::Unsuitable;
 
 use self::version::{CublasVersion, MIN_VERSION, usable_majors};
 use super::start::{driver_version, installation_advice};
@@ -40,7 +40,7 @@ const PREF_MIN_ALIGNMENT_BYTES: [c_int; 4] = [5, 6, 7, 8];
 
 type Handle = *mut c_void;
 
-collective::functions! {
+cuda::functions! {
     /// The functions of cuBLASLt that are used, as declared in cublasLt.h of CUDA 12 and 13.
     struct CublasLtLibrary {
         get_version: b"cublasLtGetVersion\0" () -> usize;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use collective::driver::{CudaContext, CudaModule, CudaVersion, DriverError};
+use cuda::driver::{CudaContext, CudaModule, CudaVersion, DriverError};
 
 use super::failed;
 use super::start::{FREE_MEMORY_ADVICE, driver_version};

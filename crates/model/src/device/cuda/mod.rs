@@ -24,10 +24,10 @@ use std::ffi::CString;
 use std::sync::Arc;
 
 use architecture::Dtype;
-use collective::driver::{
+use collective::{Collective, Nccl, RowFormat, RowSplit};
+use cuda::driver::{
     CudaContext, CudaFunction, CudaModule, CudaStream, DriverError, EventKind, LaunchConfig, PinnedMemory,
 };
-use collective::{Collective, Nccl, RowFormat, RowSplit};
 use parking_lot::Mutex;
 
 use self::collective_stream::CollectiveStream;

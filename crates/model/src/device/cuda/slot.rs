@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use collective::Nccl;
-use collective::driver::{CudaEvent, EventKind, PinnedMemory};
+use cuda::driver::{CudaEvent, EventKind, PinnedMemory};
 
 use super::{CurrentNccl, Gpu, failed};
 use crate::device::{DeviceAddress, Memory, Slot, SlotSizes};

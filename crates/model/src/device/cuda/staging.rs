@@ -1,6 +1,6 @@
 //! Pinned buffers for copying weights from files to a GPU. One buffer is filled while others are copied.
 
-use collective::driver::{CudaEvent, EventKind, PinnedMemory};
+use cuda::driver::{CudaEvent, EventKind, PinnedMemory};
 
 use super::{Gpu, failed};
 use crate::device::{DeviceAddress, FillBuffer};

@@ -1,6 +1,6 @@
 //! Loads and starts NVIDIA's driver, and names the remedy for each way in which that fails.
 
-use collective::driver::{CudaDriver, CudaVersion, DriverError};
+use cuda::driver::{CudaDriver, CudaVersion, DriverError};
 
 use super::failed;
 use crate::error::{Error, Result};

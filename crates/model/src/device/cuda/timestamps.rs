@@ -1,6 +1,6 @@
 //! Timestamps on a GPU's stream, recorded with CUDA events.
 
-use collective::driver::{CudaEvent, EventKind};
+use cuda::driver::{CudaEvent, EventKind};
 use parking_lot::Mutex;
 
 use super::{Gpu, failed};

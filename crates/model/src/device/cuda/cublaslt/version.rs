@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 
-use collective::driver::CudaVersion;
+use cuda::driver::CudaVersion;
 
 /// A version as cublasLtGetVersion returns it: 130101 is 13.1.1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

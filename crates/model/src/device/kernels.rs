@@ -4,7 +4,7 @@ use architecture::{DeltaRuleSizes, Dtype, ModelShard};
 
 #[cfg(feature = "cuda")]
 use super::KernelSet;
-use super::{Device, DeviceAddress, Launch};
+use super::{Device, DeviceAddress, Launch, OperationCost};
 use crate::error::{Error, Result};
 use crate::footprint::{RANK_STEP, SECTION_TOKENS};
 
@@ -37,9 +37,20 @@ impl KernelWord for f64 {
     }
 }
 
-/// Declares the arguments of a kernel. They are passed as one word per field, in order.
+/// The arguments of a kernel.
+trait Arguments {
+    /// Returns one word for each field, in order.
+    fn words(&self) -> Vec<u64>;
+
+    /// Returns the number of elements that the kernel reads and writes for each row; 0 if it is not known.
+    fn row_elements(&self) -> usize {
+        0
+    }
+}
+
+/// Declares the arguments of a kernel. The closure after `moves` is [`Arguments::row_elements`].
 macro_rules! arguments {
-    ($(#[$doc:meta])* $name:ident { $($field:ident: $kind:ty),+ $(,)? }) => {
+    ($(#[$doc:meta])* $name:ident { $($field:ident: $kind:ty),+ $(,)? } $(moves |$this:ident| $elements:expr)?) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy)]
         #[cfg_attr(test, derive(Default))]
@@ -47,10 +58,15 @@ macro_rules! arguments {
             $(pub(crate) $field: $kind),+
         }
 
-        impl $name {
+        impl Arguments for $name {
             fn words(&self) -> Vec<u64> {
                 vec![$(self.$field.to_word()),+]
             }
+
+            $(fn row_elements(&self) -> usize {
+                let $this = self;
+                $elements
+            })?
         }
     };
 }
@@ -66,6 +82,7 @@ arguments!(
         scale: f64,
         checksums: DeviceAddress,
     }
+    moves |embed| 2 * embed.hidden
 );
 arguments!(
     /// Adds up `parts` of x. Then b = norm(x) with `branch_weight`, or x without; h = residual + b; out = norm(h) *
@@ -82,6 +99,7 @@ arguments!(
         hidden: usize,
         eps: f64,
     }
+    moves |norm| (norm.parts + count_present([norm.residual, norm.residual_out, norm.out])) * norm.hidden
 );
 arguments!(
     /// Computes the cosines and sines of a rotary embedding for the position of each row.
@@ -105,10 +123,12 @@ arguments!(
         weight: DeviceAddress,
         eps: f64,
     }
+    moves |rope| 2 * rope.heads * rope.head_dim
 );
 arguments!(
     /// Computes activation(gate) * up. The activation is GELU or SiLU.
     Gated { gate_up: DeviceAddress, out: DeviceAddress, width: usize, gelu: bool }
+    moves |gated| 3 * gated.width
 );
 arguments!(
     /// Applies a gate to each head of x, after the norm if `weight` is not [`DeviceAddress::NONE`].
@@ -123,6 +143,7 @@ arguments!(
         eps: f64,
         silu: bool,
     }
+    moves |gate| 3 * gate.heads * gate.head_dim
 );
 arguments!(
     /// Computes the inputs of a gated delta rule.
@@ -143,6 +164,7 @@ arguments!(
         value_heads: usize,
         value_dim: usize,
     }
+    moves |inputs| 2 * (2 * inputs.key_heads * inputs.key_dim + inputs.value_heads * inputs.value_dim)
 );
 arguments!(
     /// Applies a gated delta rule to the rows of all walks.
@@ -235,6 +257,7 @@ arguments!(
         end: usize,
         leave: bool,
     }
+    moves |gather| 2 * gather.width
 );
 arguments!(
     /// Computes the logits of some sections of the vocabulary. Writes the log-sum-exp of each section, and the logits
@@ -356,6 +379,11 @@ impl Norm {
     }
 }
 
+/// Returns the number of optional arguments that are given.
+fn count_present<const N: usize>(addresses: [DeviceAddress; N]) -> usize {
+    addresses.iter().filter(|&&address| address != DeviceAddress::NONE).count()
+}
+
 /// The resources of a block of threads.
 #[derive(Clone, Copy)]
 struct BlockSize {
@@ -381,12 +409,12 @@ pub(crate) struct Kernels<'a> {
 impl Kernels<'_> {
     pub(crate) fn embed(&self, arguments: &Embed, rows: usize) -> Result<()> {
         let block = BlockSize { threads: self.row_threads(arguments.hidden), shared_bytes: WARP_THREADS * 8 };
-        self.launch("embed", [rows, 1], block, &arguments.words())
+        self.launch("embed", [rows, 1], block, arguments)
     }
 
     pub(crate) fn norm(&self, arguments: &Norm, rows: usize) -> Result<()> {
         let block = BlockSize { threads: self.row_threads(arguments.hidden), shared_bytes: NORM_SHARED_BYTES };
-        self.launch("norm", [rows, 1], block, &arguments.words())
+        self.launch("norm", [rows, 1], block, arguments)
     }
 
     pub(crate) fn rope_table(&self, arguments: &RopeTable, rows: usize) -> Result<()> {
@@ -396,30 +424,31 @@ impl Kernels<'_> {
             threads: arguments.pairs.next_multiple_of(WARP_THREADS).min(ROW_BLOCK_THREADS),
             shared_bytes: 0,
             arguments: &arguments.words(),
+            cost: OperationCost::default(),
         };
         self.launch_unless_empty(&launch)
     }
 
     pub(crate) fn rope(&self, arguments: &Rope, rows: usize) -> Result<()> {
         let groups = arguments.heads.div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
-        self.launch("rope", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
+        self.launch("rope", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), arguments)
     }
 
     pub(crate) fn gated(&self, arguments: &Gated, rows: usize) -> Result<()> {
         let block_columns = ROW_BLOCK_THREADS * LOAD_BYTES / self.device.dtype().size();
         let grid = [rows, arguments.width.div_ceil(block_columns)];
-        self.launch("gated", grid, BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
+        self.launch("gated", grid, BlockSize::threads(ROW_BLOCK_THREADS), arguments)
     }
 
     pub(crate) fn gate_heads(&self, arguments: &GateHeads, rows: usize) -> Result<()> {
         let groups = arguments.heads.div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
-        self.launch("gate_heads", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
+        self.launch("gate_heads", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), arguments)
     }
 
     pub(crate) fn delta_inputs(&self, arguments: &DeltaInputs, rows: usize) -> Result<()> {
         // a warp for each head of queries, keys and values, and one for the rates
         let groups = (2 * arguments.key_heads + arguments.value_heads + 1).div_ceil(HEAD_BLOCK_THREADS / WARP_THREADS);
-        self.launch("delta_inputs", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), &arguments.words())
+        self.launch("delta_inputs", [rows, groups], BlockSize::threads(HEAD_BLOCK_THREADS), arguments)
     }
 
     pub(crate) fn delta_rule(&self, arguments: &DeltaWalk, walks: usize) -> Result<()> {
@@ -427,7 +456,7 @@ impl Kernels<'_> {
         let row_bytes = (2 * arguments.key_dim + DELTA_COLUMNS) * self.device.dtype().size() + 2 * size_of::<f32>();
         let block = BlockSize { threads: HEAD_BLOCK_THREADS, shared_bytes: 2 * DELTA_ROWS * row_bytes };
         let blocks = arguments.value_heads * arguments.value_dim / DELTA_COLUMNS;
-        self.launch("delta_rule", [walks, blocks], block, &arguments.words())
+        self.launch("delta_rule", [walks, blocks], block, arguments)
     }
 
     /// Computes the inner rows of `tiles` tiles.
@@ -435,19 +464,28 @@ impl Kernels<'_> {
         let sections = arguments.parts * arguments.rank / RANK_STEP;
         let shared_bytes = ROW_BLOCK_THREADS / WARP_THREADS * LORA_ROWS * RANK_STEP * 4; // the sums of each warp
         let block = BlockSize { threads: LORA_ROWS * RANK_STEP, shared_bytes };
-        self.launch("lora_shrink", [tiles, sections], block, &arguments.words())
+        self.launch("lora_shrink", [tiles, sections], block, arguments)
     }
 
     /// Adds the updates to `tiles` tiles. `columns` is the width of the widest part.
     pub(crate) fn expand(&self, arguments: &Expand, tiles: usize, columns: usize) -> Result<()> {
         let sections = arguments.parts * columns.div_ceil(ROW_BLOCK_THREADS / WARP_THREADS * LORA_COLUMNS);
-        self.launch("lora_expand", [tiles, sections], BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
+        self.launch("lora_expand", [tiles, sections], BlockSize::threads(ROW_BLOCK_THREADS), arguments)
     }
 
     pub(crate) fn label_logits(&self, arguments: &LabelLogits) -> Result<()> {
-        let block = BlockSize { threads: SECTION_TOKENS, shared_bytes: LOGIT_ROWS * SECTION_TOKENS * size_of::<f32>() };
-        let grid = [arguments.rows.div_ceil(LOGIT_ROWS), arguments.sections];
-        self.launch("label_logits", grid, block, &arguments.words())
+        let LabelLogits { rows, hidden, vocab, sections, all_sections, .. } = *arguments;
+        let weights = vocab * sections / all_sections * hidden;
+        let bytes = (weights + rows * hidden) * self.device.dtype().size();
+
+        self.launch_unless_empty(&Launch {
+            kernel: &format!("label_logits_{}", self.device.dtype()),
+            grid: [rows.div_ceil(LOGIT_ROWS), sections],
+            threads: SECTION_TOKENS,
+            shared_bytes: LOGIT_ROWS * SECTION_TOKENS * size_of::<f32>(),
+            arguments: &arguments.words(),
+            cost: OperationCost { flops: (2 * rows * weights) as f64, bytes: bytes as f64 },
+        })
     }
 
     /// Computes `count` parts: those of one row after another.
@@ -458,6 +496,7 @@ impl Kernels<'_> {
             threads: WARP_THREADS,
             shared_bytes: 0,
             arguments: &arguments.words(),
+            cost: OperationCost::default(),
         };
         self.launch_unless_empty(&launch)
     }
@@ -486,28 +525,28 @@ impl Kernels<'_> {
         // queries, two blocks of keys, two blocks of values, and the address of each of their rows
         let shared_bytes = (query_rows + 4 * block_keys) * head_dim * self.device.dtype().size() + 4 * block_keys * 8;
         let block = BlockSize { threads: tile_rows / WARP_ROWS * WARP_THREADS, shared_bytes };
-        self.launch(&format!("attention_{head_dim}"), [tiles, heads], block, &arguments.words())
+        self.launch(&format!("attention_{head_dim}"), [tiles, heads], block, arguments)
     }
 
     /// Computes attention without tensor cores, for any dtype and head size.
     pub(crate) fn attention_plain(&self, arguments: &Attention, tiles: usize, heads: usize) -> Result<()> {
         let shared_bytes = HEAD_BLOCK_THREADS * (4 + 8); // a weight and a row index for each lane
         let block = BlockSize { threads: HEAD_BLOCK_THREADS, shared_bytes };
-        self.launch("attention_plain", [tiles, heads], block, &arguments.words())
+        self.launch("attention_plain", [tiles, heads], block, arguments)
     }
 
     pub(crate) fn gather(&self, arguments: &Gather, count: usize) -> Result<()> {
-        self.launch("gather", [count, 1], BlockSize::threads(self.row_threads(arguments.width)), &arguments.words())
+        self.launch("gather", [count, 1], BlockSize::threads(self.row_threads(arguments.width)), arguments)
     }
 
     pub(crate) fn cache_rows(&self, arguments: &CacheRows, writes: usize) -> Result<()> {
         let block = BlockSize::threads(self.row_threads(arguments.width));
-        self.launch("cache_rows", [writes, arguments.rows], block, &arguments.words())
+        self.launch("cache_rows", [writes, arguments.rows], block, arguments)
     }
 
     pub(crate) fn fill(&self, arguments: &Fill) -> Result<()> {
         let blocks = arguments.count.div_ceil(ROW_BLOCK_THREADS * FILL_PER_THREAD);
-        self.launch("fill", [blocks, 1], BlockSize::threads(ROW_BLOCK_THREADS), &arguments.words())
+        self.launch("fill", [blocks, 1], BlockSize::threads(ROW_BLOCK_THREADS), arguments)
     }
 
     /// Returns the number of threads that process a row of `width` numbers: whole warps that need as few iterations as
@@ -519,10 +558,12 @@ impl Kernels<'_> {
     }
 
     /// Launches the variant of a kernel for the device's dtype.
-    fn launch(&self, name: &str, grid: [usize; 2], block: BlockSize, arguments: &[u64]) -> Result<()> {
+    fn launch(&self, name: &str, grid: [usize; 2], block: BlockSize, arguments: &impl Arguments) -> Result<()> {
         let BlockSize { threads, shared_bytes } = block;
-        let kernel = format!("{name}_{}", self.device.dtype());
-        self.launch_unless_empty(&Launch { kernel: &kernel, grid, threads, shared_bytes, arguments })
+        let dtype = self.device.dtype();
+        let kernel = &format!("{name}_{dtype}");
+        let cost = OperationCost::moving(grid[0] * arguments.row_elements() * dtype.size());
+        self.launch_unless_empty(&Launch { kernel, grid, threads, shared_bytes, arguments: &arguments.words(), cost })
     }
 
     fn launch_unless_empty(&self, launch: &Launch<'_>) -> Result<()> {

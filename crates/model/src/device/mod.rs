@@ -24,6 +24,7 @@ mod buffers;
 #[cfg(any(feature = "cuda", feature = "trial"))]
 #[cfg_attr(not(feature = "trial"), expect(unreachable_pub, reason = "the trial exports some of it"))]
 pub(crate) mod checks;
+pub(crate) mod cost;
 #[cfg(feature = "cuda")]
 pub(crate) mod cuda;
 #[cfg(any(feature = "cuda", feature = "trial"))]
@@ -52,6 +53,7 @@ use std::sync::Arc;
 use architecture::{Dtype, ModelShard};
 use collective::RowSplit;
 
+use self::cost::OperationCost;
 pub(crate) use self::kernel_set::KernelSet;
 pub(crate) use self::memory::{DeviceAddress, MatrixView, Memory};
 pub(crate) use self::model::DeviceModel;
@@ -128,6 +130,8 @@ pub(crate) struct Launch<'a> {
     pub(crate) shared_bytes: usize,
     /// The fields of the kernel's arguments, in order.
     pub(crate) arguments: &'a [u64],
+    #[cfg_attr(not(feature = "trial"), expect(dead_code, reason = "only the trial has profiles"))]
+    pub(crate) cost: OperationCost,
 }
 
 /// A device with its own memory and a queue. All operations except `download` and `Slot::wait` are only enqueued. They

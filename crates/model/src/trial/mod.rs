@@ -21,7 +21,6 @@ use collective::{Collective, Solo};
 use protocol::Partials;
 
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
-pub use self::roofline::OperationCost;
 use self::timed_device::{HostTimestamps, OperationKind, TimedDevice, TimedOperation, TimedSpan};
 use crate::compute::{Compute, Device};
 #[cfg(feature = "cuda")]
@@ -29,6 +28,7 @@ use crate::device::KernelSet;
 pub use crate::device::algorithm_trial::AlgorithmTrial;
 use crate::device::checks;
 pub use crate::device::checks::Check;
+pub use crate::device::cost::OperationCost;
 #[cfg(feature = "cuda")]
 use crate::device::cuda::{CudaDevice, Gpu, nccl_check, timestamps::CudaTimestamps};
 pub use crate::device::hash::random_bits;

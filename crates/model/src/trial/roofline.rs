@@ -4,16 +4,8 @@
 use architecture::{DeltaRuleSizes, Layer, LayerKind, ModelShard};
 use batch::{PackedBatch, Segment};
 
-use crate::device::{Launch, Matrix};
-
-/// The work of some operations.
-#[derive(Debug, Clone, Copy, Default, PartialEq, serde::Serialize)]
-pub struct OperationCost {
-    /// Floating-point operations on tensor cores: multiplications and additions.
-    pub flops: f64,
-    /// Minimum number of bytes that are read from or written to the device's memory, each once.
-    pub bytes: f64,
-}
+use crate::device::Matrix;
+use crate::device::cost::OperationCost;
 
 /// Returns the work of a matmul with `rows` rows.
 pub(super) fn matmul_cost(matrix: &Matrix, rows: usize, element_bytes: usize) -> OperationCost {
@@ -22,33 +14,6 @@ pub(super) fn matmul_cost(matrix: &Matrix, rows: usize, element_bytes: usize) ->
         flops: 2.0 * rows * output * input,
         bytes: element_bytes * (output * input + rows * (output + input)),
     }
-}
-
-/// Returns the work of a pointwise kernel or of logits, computed from the arguments (kernels/args.h). Zero for other
-/// kernels.
-pub(super) fn launch_cost(launch: &Launch<'_>, element_bytes: usize) -> OperationCost {
-    let word = |index: usize| launch.arguments.get(index).map_or(0, |&word| word as usize);
-    let is_set = |index: usize| usize::from(word(index) != 0);
-    let name = launch.kernel.rsplit_once('_').map_or(launch.kernel, |(name, _)| name);
-
-    if name == "label_logits" {
-        let weights = word(4) * word(7) / word(5) * word(2);
-        let elements = weights + word(1) * word(2);
-        return OperationCost { flops: (2 * word(1) * weights) as f64, bytes: (elements * element_bytes) as f64 };
-    }
-
-    // the number of elements that are read and written per row; the indices are those of the fields in kernels/args.h
-    let elements = match name {
-        "embed" => 2 * word(3),
-        "norm" => (word(1) + is_set(3) + is_set(4) + is_set(7)) * word(8),
-        "rope" => 2 * word(3) * word(4),
-        "gated" => 3 * word(2),
-        "gate_heads" => 3 * word(5) * word(6),
-        "delta_inputs" => 2 * (2 * word(11) * word(12) + word(13) * word(14)),
-        "gather" => 2 * word(3),
-        _ => 0,
-    };
-    OperationCost { flops: 0.0, bytes: (launch.grid[0] * elements * element_bytes) as f64 }
 }
 
 /// Returns the work of attention or of the gated delta rule in each layer. The last layer's attention computes only the
@@ -81,10 +46,4 @@ pub(super) fn attention_costs(shard: &ModelShard, batch: &PackedBatch, element_b
         OperationCost { flops: (4 * visible_keys * shard.query_width) as f64, bytes: (elements * element_bytes) as f64 }
     };
     layers.iter().enumerate().map(layer_cost).collect()
-}
-
-impl std::iter::Sum for OperationCost {
-    fn sum<I: Iterator<Item = Self>>(costs: I) -> Self {
-        costs.fold(Self::default(), |sum, cost| Self { flops: sum.flops + cost.flops, bytes: sum.bytes + cost.bytes })
-    }
 }

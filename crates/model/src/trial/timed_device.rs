@@ -11,12 +11,13 @@ use architecture::Dtype;
 use collective::RowSplit;
 use parking_lot::Mutex;
 
+use crate::device::cost::OperationCost;
 use crate::device::{
     Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, Slot, SlotSizes, Timestamps,
     WeightShape,
 };
 use crate::error::Result;
-use crate::trial::roofline::{self, OperationCost};
+use crate::trial::roofline;
 
 /// The category of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -161,11 +162,7 @@ impl Device for Arc<TimedDevice> {
     fn launch(&self, launch: &Launch<'_>) -> Result<()> {
         let is_attention = ["attention", "delta_rule"].iter().any(|name| launch.kernel.starts_with(name));
         let kind = if is_attention { OperationKind::Attention } else { OperationKind::Pointwise };
-        let describe = || TimedOperation {
-            kind,
-            name: launch.kernel.to_owned(),
-            work: roofline::launch_cost(launch, self.inner.dtype().size()),
-        };
+        let describe = || TimedOperation { kind, name: launch.kernel.to_owned(), work: launch.cost };
         self.measure(describe, || self.inner.launch(launch))
     }
 

@@ -43,6 +43,8 @@ pub(crate) struct Updates {
     inputs: usize,
     /// Width of the widest part.
     columns: usize,
+    /// Number of the projection's columns before those that the records count from.
+    skipped_columns: usize,
     /// The highest rank; 0 if no adapter changes the projection.
     rank: usize,
     /// Buffer for the products with the matrices A, [rows, parts, rank].
@@ -82,6 +84,11 @@ pub(super) struct AdapterLoader<'a> {
 // === impl Updates ===
 
 impl Updates {
+    /// Returns the updates for a projection that has `count` other columns before theirs.
+    pub(crate) fn after_columns(self, count: usize) -> Self {
+        Self { skipped_columns: count, ..self }
+    }
+
     /// Adds the updates to `out`, the projection of `x`, for the rows of `tiles`. Both matrices begin at the step's
     /// first row.
     pub(crate) fn apply(
@@ -91,7 +98,7 @@ impl Updates {
         x: DeviceAddress,
         out: MatrixView,
     ) -> Result<()> {
-        let Self { table: updates, parts, inputs, columns, rank, inner } = *self;
+        let Self { table: updates, parts, inputs, columns, skipped_columns, rank, inner } = *self;
         if rank == 0 {
             return Ok(());
         }
@@ -99,6 +106,7 @@ impl Updates {
         let shrink = Shrink { x, inner, tiles: tiles.address, updates, parts, rank, inputs };
         kernels.shrink(&shrink, tiles.count)?;
 
+        let out = out.skip_columns(skipped_columns);
         let expand = Expand { inner, out: out.address, tiles: tiles.address, updates, parts, rank, stride: out.stride };
         kernels.expand(&expand, tiles.count, columns)
     }
@@ -191,6 +199,7 @@ impl<'a> AdapterLoader<'a> {
             parts: records.len() / self.adapter_count,
             inputs,
             columns: records.iter().map(|record| record.columns).max().unwrap_or_default(),
+            skipped_columns: 0,
             rank: records.iter().map(|record| record.update.rank).max().unwrap_or_default(),
             inner: self.memory.address(),
         })

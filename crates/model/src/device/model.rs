@@ -6,18 +6,19 @@
 mod attention;
 mod delta_rule;
 mod last_layer;
+mod projections;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use architecture::{Activation, Config, ModelShard};
+use architecture::{Config, ModelShard};
 use batch::PackedBatch;
 use parking_lot::Mutex;
 use protocol::{MAX_LABELS, Partials};
 
 use super::buffers;
 use super::in_flight::StepsInFlight;
-use super::kernels::{self, AdapterTiles, Embed, Gated, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
+use super::kernels::{self, Embed, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
 use super::labels::{LabelBuffers, LabelHead};
 use super::layers::{DeviceHead, DeviceLayer, DeviceMixer, DeviceWeights};
 use super::loader::DeviceLoader;
@@ -241,76 +242,19 @@ impl DeviceModel {
             if let DeviceMixer::Attention(attention) = &layer.mixer {
                 self.attend(layer, attention, part, step)?;
             }
-            self.project_output(layer, &part.rows, step.adapter_tiles(part))?;
+            self.project_output(layer, &step.part_rows(part))?;
             self.reduce(index, &self.reduction_after_attention(layer, &part.rows, stream))?;
         }
 
         for (index, part) in step.plan.parts.iter().enumerate() {
             self.device.wait_for_collective(index)?;
-            self.feed_forward(layer, &part.rows, stream.normed, step.adapter_tiles(part))?;
+            self.feed_forward(layer, &step.part_rows(part), stream.normed)?;
             self.reduce(
                 index,
                 &self.reduction_after_mlp(layer, &part.rows, stream, next_layer.norms.before_attention),
             )?;
         }
         Ok(())
-    }
-
-    /// Computes the input projection of attention or of a gated delta rule for a range of rows. Returns the whole
-    /// projection, whose first `query_width` columns are the queries.
-    fn project_input(
-        &self,
-        layer: &DeviceLayer,
-        query_width: usize,
-        rows: &Range<usize>,
-        adapter_tiles: AdapterTiles,
-    ) -> Result<MatrixView> {
-        let input = self.hidden_view(self.buffers.normed);
-        let projected = self.view(self.buffers.projected, layer.queries_keys_values.output);
-        self.device.matmul(&layer.queries_keys_values, input.row(rows.start), rows.len(), projected.row(rows.start))?;
-
-        layer.updates.queries.apply(self.kernels(), adapter_tiles, input.address, projected)?;
-        let after_queries = projected.skip_columns(query_width);
-        layer.updates.keys_values.apply(self.kernels(), adapter_tiles, input.address, after_queries)?;
-        layer.updates.rates.apply(self.kernels(), adapter_tiles, input.address, projected)?;
-        Ok(projected)
-    }
-
-    /// Computes this rank's partial result of the output projection for a range of rows.
-    fn project_output(&self, layer: &DeviceLayer, rows: &Range<usize>, adapter_tiles: AdapterTiles) -> Result<()> {
-        let context = self.view(self.buffers.context, layer.output.input);
-        let partial = self.hidden_view(self.buffers.partial);
-
-        self.device.matmul(&layer.output, context.row(rows.start), rows.len(), partial.row(rows.start))?;
-        layer.updates.output.apply(self.kernels(), adapter_tiles, context.address, partial)
-    }
-
-    /// Computes the MLP for a range of rows of `input`, up to this rank's partial result of the down projection.
-    fn feed_forward(
-        &self,
-        layer: &DeviceLayer,
-        rows: &Range<usize>,
-        input: DeviceAddress,
-        adapter_tiles: AdapterTiles,
-    ) -> Result<()> {
-        let width = self.shard.intermediate;
-        let gate_up = self.view(self.buffers.gate_up, 2 * width);
-        let activated = self.view(self.buffers.activated, width);
-        let partial = self.hidden_view(self.buffers.partial);
-
-        let first_input = self.hidden_view(input).row(rows.start);
-        self.device.matmul(&layer.gate_up, first_input, rows.len(), gate_up.row(rows.start))?;
-        layer.updates.gate_up.apply(self.kernels(), adapter_tiles, input, gate_up)?;
-
-        let gelu = match self.shard.blueprint().activation {
-            Activation::GeluTanh => true,
-            Activation::Silu => false,
-        };
-        let gated = Gated { gate_up: gate_up.row(rows.start), out: activated.row(rows.start), width, gelu };
-        self.kernels().gated(&gated, rows.len())?;
-
-        self.device.matmul(&layer.down, activated.row(rows.start), rows.len(), partial.row(rows.start))?;
-        layer.updates.down.apply(self.kernels(), adapter_tiles, activated.address, partial)
     }
 
     /// Describes the sum after the output projection, which ends with the norm before the MLP.

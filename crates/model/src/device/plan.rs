@@ -115,6 +115,14 @@ pub(crate) struct DeviceStep<'a> {
     pub(crate) pool: &'a [LayerPool],
 }
 
+/// Consecutive rows that are projected together.
+#[derive(Debug, Clone)]
+pub(crate) struct ProjectedRows {
+    pub(crate) range: Range<usize>,
+    /// The tiles of those that are computed with adapters.
+    pub(crate) adapter_tiles: AdapterTiles,
+}
+
 /// The rows of a step, split into parts and tiles.
 #[derive(Default)]
 struct SplitRows {
@@ -149,15 +157,27 @@ impl DeviceStep<'_> {
         }
     }
 
-    /// Returns the tiles of a part's rows that are computed with adapters.
-    pub(crate) fn adapter_tiles(&self, part: &Part) -> AdapterTiles {
-        let address = self.lists.adapter_tiles + part.adapter_tiles.start * RECORD_BYTES;
-        AdapterTiles { address, count: part.adapter_tiles.len() }
+    /// Returns the rows of a part.
+    pub(crate) fn part_rows(&self, part: &Part) -> ProjectedRows {
+        self.rows(part.rows.clone(), &part.adapter_tiles)
     }
 
-    /// Returns the tiles of the pooled rows that are computed with adapters.
-    pub(crate) fn pooled_adapter_tiles(&self) -> AdapterTiles {
-        AdapterTiles { address: self.lists.pooled_adapter_tiles, count: self.plan.pooled_adapter_tiles }
+    /// Returns the rows of all parts.
+    pub(crate) fn all_rows(&self) -> ProjectedRows {
+        let adapter_tiles = self.plan.parts.last().map_or(0, |part| part.adapter_tiles.end);
+        self.rows(0..self.plan.rows, &(0..adapter_tiles))
+    }
+
+    fn rows(&self, range: Range<usize>, adapter_tiles: &Range<usize>) -> ProjectedRows {
+        let address = self.lists.adapter_tiles + adapter_tiles.start * RECORD_BYTES;
+        ProjectedRows { range, adapter_tiles: AdapterTiles { address, count: adapter_tiles.len() } }
+    }
+
+    /// Returns the pooled rows, after they have been gathered.
+    pub(crate) fn pooled_rows(&self) -> ProjectedRows {
+        let adapter_tiles =
+            AdapterTiles { address: self.lists.pooled_adapter_tiles, count: self.plan.pooled_adapter_tiles };
+        ProjectedRows { range: 0..self.plan.pooled_rows, adapter_tiles }
     }
 }
 

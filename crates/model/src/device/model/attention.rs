@@ -6,6 +6,7 @@ use std::ops::Range;
 use protocol::PAGE_TOKENS;
 
 use super::DeviceModel;
+use super::projections::Projection;
 use crate::compute::AttentionKernel;
 use crate::device::kernels::{Attention, CacheRows, GateHeads, QueryTiles, Rope};
 use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
@@ -41,7 +42,7 @@ impl DeviceModel {
         step: &DeviceStep<'_>,
     ) -> Result<()> {
         let rows = &part.rows;
-        let queries = self.project_input(layer, self.shard.query_width, rows, step.adapter_tiles(part))?;
+        let queries = self.project_input(layer, self.shard.query_width, &step.part_rows(part))?;
         let keys = queries.skip_columns(self.shard.query_width);
 
         let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
@@ -73,21 +74,17 @@ impl DeviceModel {
         let (query_weights, key_value_weights) =
             layer.split_queries(self.shard.query_width, self.device.dtype().size());
 
-        let keys = self.view(buffers.projected, key_value_weights.output);
-        self.device.matmul(&key_value_weights, buffers.normed, plan.rows, keys.address)?;
-        for part in &plan.parts {
-            layer.updates.keys_values.apply(self.kernels(), step.adapter_tiles(part), buffers.normed, keys)?;
-        }
+        let projection = Projection { matrix: key_value_weights, updates: &[layer.updates.keys_values] };
+        let keys = self.project(&projection, &step.all_rows(), buffers.normed, buffers.projected)?;
         let all_rows = RopeRows { tables: buffers.rope_tables, rope: attention.rope, rows: 0..plan.rows };
         self.apply_rope(&attention.keys, keys, &all_rows, plan.pass)?;
         self.write_pages(layer, keys, step)?;
 
         // the buffers of the MLP and of partial results are free during attention
         let pooled_input = self.hidden_view(buffers.partial);
-        let queries = self.view(buffers.gate_up, self.shard.query_width);
         self.gather_pooled(self.hidden_view(buffers.normed), pooled_input, step)?;
-        self.device.matmul(&query_weights, pooled_input.address, plan.pooled_rows, queries.address)?;
-        layer.updates.queries.apply(self.kernels(), step.pooled_adapter_tiles(), pooled_input.address, queries)?;
+        let projection = Projection { matrix: query_weights, updates: &[layer.updates.queries] };
+        let queries = self.project(&projection, &step.pooled_rows(), buffers.partial, buffers.gate_up)?;
         let pooled = RopeRows { tables: buffers.pooled_rope_tables, rope: attention.rope, rows: 0..plan.pooled_rows };
         self.apply_rope(&attention.queries, queries, &pooled, plan.pass)?;
 

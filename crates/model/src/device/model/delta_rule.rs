@@ -27,7 +27,7 @@ impl DeviceModel {
 
         for (index, part) in step.plan.parts.iter().enumerate() {
             self.device.wait_for_collective(index)?;
-            self.project_input(layer, sizes.key_width(), &part.rows, step.adapter_tiles(part))?;
+            self.project_input(layer, sizes.key_width(), &step.part_rows(part))?;
             let inputs = DeltaInputs {
                 x: projected.address,
                 stride: projected.stride,

@@ -25,10 +25,10 @@ impl DeviceModel {
         self.pool_residual(step, stream.residual)?;
 
         let rows = 0..step.plan.pooled_rows;
-        self.project_output(layer, &rows, step.pooled_adapter_tiles())?;
+        self.project_output(layer, &step.pooled_rows())?;
         self.reduce_pooled(&self.reduction_after_attention(layer, &rows, stream))?;
 
-        self.feed_forward(layer, &rows, stream.normed, step.pooled_adapter_tiles())?;
+        self.feed_forward(layer, &step.pooled_rows(), stream.normed)?;
         let reduction = self.reduction_after_mlp(layer, &rows, stream, self.weights.final_norm);
         // a placeholder, because the closure cannot return a value
         let mut final_norm = Norm::new(stream.normed, self.shard.config.hidden, 0.0);

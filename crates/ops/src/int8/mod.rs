@@ -15,6 +15,7 @@ mod balance;
 mod kernel;
 mod product;
 mod rotation;
+mod row_major;
 mod rows;
 #[cfg(target_arch = "x86_64")]
 mod vnni;
@@ -25,6 +26,8 @@ mod winograd;
 pub use self::balance::{MatrixSizes, balance};
 pub use self::kernel::int8_instructions;
 pub(super) use self::product::{Int8Product, WIDENED_PAIRS};
+pub use self::rotation::{input_factors, weight_factors};
+pub use self::row_major::Int8Matrix;
 pub(super) use self::rows::{Int8Rows, Int8Strips};
 pub(super) use self::weights::Int8Weights;
 pub use self::weights::int8_bytes;

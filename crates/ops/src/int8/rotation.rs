@@ -22,8 +22,18 @@ pub(super) fn blocks(depth: usize) -> impl Iterator<Item = Range<usize>> {
     std::iter::successors(block_at(0), move |block| block_at(block.end))
 }
 
+/// Returns the factors of the weights before their rotation.
+pub fn weight_factors(balance: &[f32]) -> Vec<f32> {
+    normalized(balance.iter().copied())
+}
+
+/// Returns the factors of the inputs before their rotation.
+pub fn input_factors(balance: &[f32]) -> Vec<f32> {
+    normalized(balance.iter().map(|factor| 1.0 / factor))
+}
+
 /// Pads factors, and divides each by the square root of its block's length. Rotating after them keeps dot products.
-pub(super) fn normalized(factors: impl Iterator<Item = f32>) -> Vec<f32> {
+fn normalized(factors: impl Iterator<Item = f32>) -> Vec<f32> {
     let mut factors: Vec<f32> = factors.collect();
     factors.resize(factors.len().next_multiple_of(UNROLL), 0.0);
     for block in blocks(factors.len()) {

@@ -130,10 +130,10 @@ impl TermBuffer {
 }
 
 /// The rotation of a strip.
-struct Rotation<'a> {
-    strip: &'a [[f32; CHUNK_LEN]],
-    factors: &'a [f32],
-    to: &'a mut [[f32; CHUNK_LEN]],
+pub(super) struct Rotation<'a> {
+    pub(super) strip: &'a [[f32; CHUNK_LEN]],
+    pub(super) factors: &'a [f32],
+    pub(super) to: &'a mut [[f32; CHUNK_LEN]],
 }
 
 impl WithSimd for Rotation<'_> {
@@ -149,12 +149,18 @@ impl WithSimd for Rotation<'_> {
 fn round_strip(strip: &mut [[f32; CHUNK_LEN]], first: &mut TermStrip<'_>, second: Option<&mut TermStrip<'_>>) {
     let scaling = round_term(strip, first);
     if let Some(second) = second {
-        for chunk in &mut *strip {
-            for (lane, x) in chunk.iter_mut().enumerate() {
-                *x = f32::from(scaling.round(lane, *x)).mul_add(-scaling.scales[lane], *x);
-            }
-        }
+        keep_remainders(strip, &scaling);
         round_term(strip, second);
+    }
+}
+
+/// Replaces each number by the part of it that its rounding has lost.
+#[inline(always)]
+pub(super) fn keep_remainders(strip: &mut [[f32; CHUNK_LEN]], scaling: &Scaling<CHUNK_LEN>) {
+    for chunk in strip {
+        for (lane, x) in chunk.iter_mut().enumerate() {
+            *x = f32::from(scaling.round(lane, *x)).mul_add(-scaling.scales[lane], *x);
+        }
     }
 }
 

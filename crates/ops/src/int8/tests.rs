@@ -2,7 +2,7 @@
 
 use collective::Activations;
 
-use super::{INT8_MAX_DEPTH, MatrixSizes, balance};
+use super::{INT8_MAX_DEPTH, Int8Matrix, MatrixSizes, balance, input_factors, weight_factors};
 use crate::{PackedRows, PackedWeights, StripWeights, check_widths};
 
 /// Rows of the input, or columns of the weights.
@@ -205,5 +205,27 @@ fn unused_inputs_and_matrices_of_zeros_have_finite_factors() {
     for (sizes, mut weights) in [([0.0, 2.0], [1.0, 0.0]), ([0.0, 0.0], [1.0, 1.0]), ([1.0, -1.0], [0.0, 0.0])] {
         let factors = balance(&sizes, &MatrixSizes::of(&mut weights, &sizes));
         assert!(factors.iter().all(|factor| factor.is_normal() && *factor > 0.0), "{factors:?}");
+    }
+}
+
+#[test]
+fn matrices_in_plain_order_give_the_bits_of_the_matmul() {
+    let rng = &mut fastrand::Rng::with_seed(8);
+    for [rows, two_term_rows, depth] in [[1, 1, 16], [13, 0, 576], [17, 8, 1008]] {
+        let balance: Vec<f32> = (0..depth).map(|_| 0.5 + rng.f32()).collect();
+        let case = Case { rows: noise(rng, rows, depth), columns: noise(rng, 7, depth), balance, two_term_rows };
+        let x = Int8Matrix::round(&case.rows.concat(), &input_factors(&case.balance), two_term_rows);
+        let weights = Int8Matrix::round(&case.columns.concat(), &weight_factors(&case.balance), 0);
+
+        let term = |row: usize, column: usize| {
+            let pairs = x.integers[row * depth..].iter().zip(&weights.integers[column * depth..]).take(depth);
+            let sum: i32 = pairs.map(|(&x, &weight)| i32::from(x) * i32::from(weight)).sum();
+            sum as f32 * (x.scales[row] * weights.scales[column])
+        };
+        for (index, expected) in case.multiply().into_iter().enumerate() {
+            let [row, column] = [index / 7, index % 7];
+            let second = if row + two_term_rows >= rows { term(row + two_term_rows, column) } else { 0.0 };
+            assert_eq!(term(row, column) + second, expected, "row {row} of {rows}, depth {depth}");
+        }
     }
 }

@@ -6,7 +6,7 @@ use collective::LINE_BYTES;
 use rayon::prelude::*;
 
 use super::kernel::Kernel;
-use super::rotation::{blocks, normalized, rotate_columns};
+use super::rotation::{blocks, input_factors, rotate_columns, weight_factors};
 use super::{MAX_INTEGER, ROW_OFFSET};
 use crate::int16::{Scaling, pair};
 use crate::tile::UNROLL;
@@ -25,7 +25,7 @@ pub(crate) struct Int8Weights {
     /// The number that the tile subtracts from each sum of a column.
     #[cfg_attr(not(target_arch = "x86_64"), expect(dead_code, reason = "only the tiles of x86 have own terms"))]
     pub(super) own_terms: Vec<i32>,
-    /// The inverse of each input's balance, [`normalized`].
+    /// See [`input_factors`].
     pub(super) input_factors: Vec<f32>,
     pub(super) depth: usize,
     pub(super) strip_columns: usize,
@@ -43,7 +43,7 @@ impl Int8Weights {
         let start = chunks.as_ptr().align_offset(LINE_BYTES).min(LINE_BYTES / size_of::<i32>());
         let mut scales = vec![0.0; strips * strip_columns];
 
-        let factors = normalized(balance.iter().copied());
+        let factors = weight_factors(balance);
         let strips = chunks[start..].par_chunks_exact_mut(strip_chunks).zip(scales.par_chunks_mut(strip_columns));
         let new_buffer = || vec![0.0; strip_chunks * UNROLL];
         strips.enumerate().for_each_init(new_buffer, |buffer, (strip, (chunks, scales))| {
@@ -63,8 +63,7 @@ impl Int8Weights {
             .par_chunks_exact(strip_chunks)
             .flat_map_iter(|strip| own_terms(strip, strip_columns))
             .collect();
-        let input_factors = normalized(balance.iter().map(|factor| 1.0 / factor));
-        Self { chunks, start, scales, own_terms, input_factors, depth, strip_columns }
+        Self { chunks, start, scales, own_terms, input_factors: input_factors(balance), depth, strip_columns }
     }
 }
 

@@ -10,6 +10,9 @@ mod portable;
 #[cfg(feature = "cuda")]
 #[path = "build/ptxas/mod.rs"]
 mod ptxas;
+#[cfg(feature = "cuda")]
+#[path = "build/rounding/mod.rs"]
+mod rounding;
 
 fn main() {
     for path in ["build.rs", "build", "kernels"] {
@@ -23,7 +26,7 @@ fn main() {
 
 fn compile_kernels() -> Result<(), String> {
     #[cfg(feature = "cuda")]
-    nvcc::compile("kernels/device.cu").map_err(|problem| {
+    nvcc::compile().map_err(|problem| {
         format!(
             "{problem}\nto build for CPUs alone, pass `--config-settings cuda=off` to pip, or omit the feature `cuda`"
         )

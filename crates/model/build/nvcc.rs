@@ -1,18 +1,27 @@
-//! Finds nvcc and compiles the kernels to three files, which src/device/cuda/image.rs includes:
-//! - kernels.fatbin has machine code, and PTX for later GPUs.
-//! - portable.ptx and turing.ptx are for drivers that are too old for the machine code of this nvcc.
+//! Finds nvcc and compiles each module of kernels to files that src/device/cuda/image.rs includes:
+//! - NAME.fatbin has machine code, and PTX for later GPUs.
+//! - NAME.compute_N.ptx is for drivers that are too old for the machine code of this nvcc.
 
 #![expect(clippy::disallowed_methods, reason = "cargo passes tool and output paths in environment variables")]
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
-use crate::{portable, ptxas};
+use crate::{portable, ptxas, rounding};
 
-/// The compute capabilities that have their own machine code and PTX for older drivers, with the file of that PTX.
-const PORTABLE_TARGETS: [(u32, &str); 2] = [(75, "turing.ptx"), (80, "portable.ptx")];
+/// A translation unit: kernels/NAME.cu.
+struct Module {
+    name: &'static str,
+    /// The compute capabilities that have their own machine code, and PTX for older drivers.
+    portable_targets: &'static [u32],
+    /// True if its arithmetic must have the CPU's bits.
+    is_exact: bool,
+}
+
+const MAIN_MODULE: Module = Module { name: "device", portable_targets: &[75, 80], is_exact: false };
+const INT8_MODULE: Module = Module { name: "int8", portable_targets: &[80], is_exact: true };
 /// The machine code that is compiled from the PTX for Hopper.
 const HOPPER_CODE: &str = "sm_90,sm_100,sm_120";
 const FLAGS: &[&str] = &[
@@ -29,25 +38,31 @@ const FLAGS: &[&str] = &[
     "-allow-unsupported-compiler",
 ];
 
-/// Compiles `source` to OUT_DIR.
-pub(crate) fn compile(source: &str) -> Result<(), String> {
+/// Compiles all modules to OUT_DIR.
+pub(crate) fn compile() -> Result<(), String> {
     let nvcc = find_nvcc()?;
     println!("cargo::rerun-if-changed={}", nvcc.display());
-    let older_code = PORTABLE_TARGETS.map(|(capability, _)| format!("sm_{capability}")).join(", ");
-    println!("cargo::rustc-env=KERNEL_ARCHITECTURES={older_code}, {}", HOPPER_CODE.replace(',', ", "));
+    let older_code: String = MAIN_MODULE.portable_targets.iter().map(|target| format!("sm_{target}, ")).collect();
+    println!("cargo::rustc-env=KERNEL_ARCHITECTURES={older_code}{}", HOPPER_CODE.replace(',', ", "));
 
+    [MAIN_MODULE, INT8_MODULE].iter().try_for_each(|module| compile_module(&nvcc, module))
+}
+
+fn compile_module(nvcc: &Path, module: &Module) -> Result<(), String> {
+    let Module { name, portable_targets, is_exact } = *module;
+    let source = format!("kernels/{name}.cu");
     let folder = PathBuf::from(env::var_os("OUT_DIR").unwrap_or_default());
     let intermediates = folder.join("nvcc");
     fs::create_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))?;
 
-    let mut command = Command::new(&nvcc);
-    command.args(FLAGS);
-    for (capability, _) in PORTABLE_TARGETS {
+    let mut command = Command::new(nvcc);
+    command.args(FLAGS).args(is_exact.then_some("-fmad=false"));
+    for capability in portable_targets {
         command.arg(format!("-gencode=arch=compute_{capability},code=sm_{capability}"));
     }
     command.arg(format!("-gencode=arch=compute_90,code=[{HOPPER_CODE},compute_90]"));
     command.arg("--keep").arg("--keep-dir").arg(&intermediates);
-    command.arg("-o").arg(folder.join("kernels.fatbin")).arg(source);
+    command.arg("-o").arg(folder.join(format!("{name}.fatbin"))).arg(&source);
     let advice = "needs nvcc 12.8 or newer, and a C++ compiler that it supports: $NVCC and $NVCC_CCBIN name others";
     let log = run(command).map_err(|problem| format!("{problem}\n{source} {advice}"))?;
     for warning in log.lines().filter(|line| line.contains("warning")) {
@@ -60,25 +75,36 @@ pub(crate) fn compile(source: &str) -> Result<(), String> {
         return Err(spills.join("\n"));
     }
 
-    for (capability, name) in PORTABLE_TARGETS {
-        let ptx = Path::new(source).with_extension(format!("compute_{capability}.ptx"));
-        write_portable_ptx(&nvcc, &intermediates.join(ptx.file_name().unwrap_or_default()), capability, &folder, name)?;
+    for &capability in portable_targets {
+        let ptx = intermediates.join(format!("{name}.compute_{capability}.ptx"));
+        write_portable_ptx(nvcc, &ptx, capability, &folder, is_exact)?;
     }
     fs::remove_dir_all(&intermediates).map_err(|error| format!("{}: {error}", intermediates.display()))
 }
 
-/// Writes the PTX for older drivers under `name`, and the version of nvcc to `folder`.
-fn write_portable_ptx(nvcc: &Path, source: &Path, capability: u32, folder: &Path, name: &str) -> Result<(), String> {
+/// Copies the PTX for older drivers to `folder`, and writes the version of nvcc there.
+fn write_portable_ptx(
+    nvcc: &Path,
+    source: &Path,
+    capability: u32,
+    folder: &Path,
+    is_exact: bool,
+) -> Result<(), String> {
     let ptx = fs::read_to_string(source).map_err(|error| format!("{}: {error}", source.display()))?;
+    if is_exact && let Some(instruction) = rounding::inexact_instruction(&ptx) {
+        let advice = "remove options such as -use_fast_math from $NVCC_APPEND_FLAGS";
+        return Err(format!("{} has {instruction}, whose bits may differ from the CPU's: {advice}", source.display()));
+    }
+
     let no_version = || format!("{} does not state its version", source.display());
-    let write = |name: &str, text: String| {
+    let write = |name: &OsStr, text: String| {
         let path = folder.join(name);
         fs::write(&path, text).map_err(|error| format!("{}: {error}", path.display())).map(|()| path)
     };
 
     let (major, minor) = portable::nvcc_version(&ptx).ok_or_else(no_version)?;
-    write("nvcc_version.rs", format!("CudaVersion {{ major: {major}, minor: {minor} }}"))?;
-    let portable = write(name, portable::relabel(&ptx).ok_or_else(no_version)?)?;
+    write("nvcc_version.rs".as_ref(), format!("CudaVersion {{ major: {major}, minor: {minor} }}"))?;
+    let portable = write(source.file_name().unwrap_or_default(), portable::relabel(&ptx).ok_or_else(no_version)?)?;
 
     // the assembler checks the instructions against the label
     let mut command = Command::new(nvcc);

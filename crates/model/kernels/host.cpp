@@ -1,4 +1,5 @@
 // The kernels compiled for the CPU, and a matmul that replaces cuBLAS.
+#include "int8.h"
 #include "kernels.h"
 
 #include <algorithm>
@@ -14,7 +15,7 @@ struct Entry {
 #define ENTRY(name, Args, function) \
     Entry{#name, sizeof(Args) / 8, [](const void* args, char* shared) { function(*static_cast<const Args*>(args), shared); }},
 
-const Entry ENTRIES[] = {KERNELS(ENTRY)};
+const Entry ENTRIES[] = {KERNELS(ENTRY) INT8_KERNELS(ENTRY)};
 
 // The vectors of the processor, where the compiler can select a function at run time. Their width changes no result.
 #if defined(__x86_64__) && defined(__GNUC__) && !defined(__clang__)
@@ -77,6 +78,17 @@ void matmul(const void* weight, const void* x, void* out, const size_t* shape) {
     matmul(static_cast<const T*>(weight), static_cast<const T*>(x), static_cast<T*>(out), shape[0], shape[1], shape[2]);
 }
 
+ANY_WIDTH void matmul_int8(const int8_t* weight, const int8_t* x, int32_t* out, const size_t* shape) {
+    const size_t rows = shape[0], columns = shape[1], depth = shape[2];
+    for (size_t row = 0; row < rows; row++) {
+        for (size_t column = 0; column < columns; column++) {
+            int32_t sum = 0;
+            for (size_t i = 0; i < depth; i++) sum += x[row * depth + i] * weight[column * depth + i];
+            out[row * columns + column] = sum;
+        }
+    }
+}
+
 }  // namespace
 
 // Runs the kernel `name` with its arguments. `shape` holds the two sizes of the grid, the number of threads, the bytes
@@ -93,11 +105,12 @@ extern "C" int assay_host_launch(const char* name, const uint64_t* args, const u
 }
 
 // Computes out [rows, columns] = x [rows, depth] times the transpose of weight [columns, depth]. `shape` holds rows,
-// columns and depth. `dtype` is 0 for f32, 1 for bf16 and 2 for f16.
+// columns and depth. `dtype` is 0 for f32, 1 for bf16, 2 for f16, and 3 for int8 with sums in int32.
 extern "C" void assay_host_matmul(int dtype, const void* weight, const void* x, void* out, const size_t* shape) {
     if (dtype == 0) matmul<float>(weight, x, out, shape);
     if (dtype == 1) matmul<bf16>(weight, x, out, shape);
     if (dtype == 2) matmul<f16>(weight, x, out, shape);
+    if (dtype == 3) matmul_int8(static_cast<const int8_t*>(weight), static_cast<const int8_t*>(x), static_cast<int32_t*>(out), shape);
 }
 
 // Returns a hash of results of this machine's math library, because the results of the kernels depend on it.

@@ -1,4 +1,4 @@
-// The list of all kernels. src/device/kernels.rs launches them by name.
+// The list of all kernels but those of int8.h. src/device/kernels.rs launches them by name.
 #pragma once
 
 #include "attention.h"

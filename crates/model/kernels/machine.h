@@ -62,6 +62,16 @@ struct Floats {
     float values[SIZE];
 };
 
+// The emulation exchanges all numbers at once, which is much faster there.
+#if defined(__CUDACC__)
+template <int SIZE>
+DEVICE Floats<SIZE> shuffle_xor(Floats<SIZE> x, int mask) {
+    UNROLL
+    for (int i = 0; i < SIZE; i++) x.values[i] = shuffle_xor(x.values[i], mask);
+    return x;
+}
+#endif
+
 template <int SIZE>
 DEVICE Floats<SIZE> load_floats(const float* from) {
     Floats<SIZE> floats;

@@ -13,11 +13,11 @@ use crate::device::KernelSet;
 use crate::error::{Error, Result};
 
 /// Machine code for [`ARCHITECTURES`], and PTX in nvcc's version for later GPUs.
-static FAT_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/kernels.fatbin"));
+static FAT_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.fatbin"));
 /// PTX for Ampere and later GPUs, in the version of the oldest supported driver.
-static PORTABLE_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/portable.ptx"));
+static PORTABLE_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.compute_80.ptx"));
 /// The same for Turing.
-static TURING_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/turing.ptx"));
+static TURING_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.compute_75.ptx"));
 /// The version of the nvcc that has compiled the kernels.
 const NVCC_VERSION: CudaVersion = include!(concat!(env!("OUT_DIR"), "/nvcc_version.rs"));
 /// The architectures with machine code, such as "sm_80, sm_90".

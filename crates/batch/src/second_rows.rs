@@ -6,6 +6,22 @@
 use super::{CachedPrefix, PackedBatch, Segment};
 
 impl PackedBatch {
+    /// Returns batches with all tokens, each for at most `count` consecutive sequences. Only the last one writes to the
+    /// prefix cache, so all read the same prefixes.
+    pub fn split_sequences(&self, count: usize) -> impl Iterator<Item = Self> {
+        (0..self.ends.len()).step_by(count).map(move |start| {
+            let sequences = start..self.ends.len().min(start + count);
+            let mut batch = self.clone();
+            if sequences.end < self.ends.len() {
+                batch.cache.page_writes.clear();
+                batch.cache.state_writes.clear();
+            }
+            batch.labels = self.labels.get(sequences.clone()).unwrap_or_default().to_vec();
+            batch.ends = self.ends[sequences].to_vec();
+            batch
+        })
+    }
+
     /// Appends a second row for each pooled row, in their order. The sequences then end in these.
     pub fn with_second_rows(&self) -> Self {
         let pooled_rows = self.pooled_rows();

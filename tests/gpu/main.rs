@@ -36,7 +36,7 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 use collective::Solo;
 use model::trial::{self, Trial};
-use model::{Compute, Dtype, LoadCheck, Model, Output, Pass};
+use model::{Arithmetic, Compute, Dtype, LoadCheck, Model, Output, Pass};
 use serde_json::json;
 
 use crate::args::Args;
@@ -157,17 +157,19 @@ fn load_check(args: &Args) -> Result<()> {
     let files = files.into();
     let device = args.device()?;
 
-    for &dtype in trial::dtypes(device)? {
-        let compute = Compute::new(device, Some(dtype), STEP_TOKENS)?;
+    let floats = trial::dtypes(device)?.iter().map(|&dtype| Compute::new(device, Some(dtype), STEP_TOKENS));
+    let int8 = Compute::new(device, None, STEP_TOKENS)?.with_arithmetic(Arithmetic::Int8);
+    for compute in floats.chain(trial::has_int8(device)?.then_some(int8)) {
+        let compute = compute?;
         if compute.check(&config).is_err() {
             continue;
         }
 
-        let check = LoadCheck::new(&config, &files, dtype, STEP_TOKENS)?;
+        let check = LoadCheck::new(&config, &files, &compute)?;
         let (model, _) = Model::load(&config, &files, Arc::new(Solo), &compute)?;
         let ranks = [model.submit_pass(&check.parts()[0], Pass::LoadCheck)?.wait()?];
         let outputs = (0..ranks[0].len()).map(|index| tests::add_up(&ranks, index)).collect::<Result<Vec<_>, _>>()?;
-        report::line(&json!({ "dtype": dtype.to_string(), "error": check.error(&outputs) }))?;
+        report::line(&json!({ "dtype": compute.dtype_name(), "error": check.error(&outputs) }))?;
     }
     Ok(())
 }

@@ -23,6 +23,7 @@ type Address = u64;
 const SUCCESS: Code = 0;
 const COMPUTE_CAPABILITY_ATTRIBUTES: [c_int; 2] = [75, 76];
 const MULTIPROCESSOR_COUNT_ATTRIBUTE: c_int = 16;
+const MAX_SHARED_MEMORY_ATTRIBUTE: c_int = 97;
 const STREAM_NON_BLOCKING: c_uint = 1;
 const MAX_DYNAMIC_SHARED_SIZE_BYTES: c_int = 8;
 
@@ -294,8 +295,16 @@ impl CudaContext {
 
     /// Returns the number of multiprocessors.
     pub fn multiprocessors(&self) -> Result<usize, DriverError> {
+        self.count(MULTIPROCESSOR_COUNT_ATTRIBUTE)
+    }
+
+    /// Returns the size of the shared memory that a kernel may request for a block.
+    pub fn max_shared_bytes(&self) -> Result<usize, DriverError> {
+        self.count(MAX_SHARED_MEMORY_ATTRIBUTE)
+    }
+
+    fn count(&self, attribute: c_int) -> Result<usize, DriverError> {
         let mut count = 0;
-        let attribute = MULTIPROCESSOR_COUNT_ATTRIBUTE;
         self.call(|functions| unsafe { (functions.device_attribute)(&mut count, attribute, self.device) })?;
         Ok(count.unsigned_abs() as usize)
     }

@@ -84,7 +84,11 @@ impl Compute {
     #[cfg_attr(not(feature = "cuda"), expect(unused_variables, reason = "this build has no matrices on GPUs"))]
     pub fn loaded_bytes(&self, shard: &ModelShard, files: &WeightFiles) -> Result<usize> {
         #[cfg(feature = "cuda")]
-        return shared::loaded_bytes(shard, (&Weights::open_model(shard, &files.base, files.merged())?).into(), self);
+        {
+            let weights =
+                Weights::open_model(shard, &files.base, files.merged())?.with_arithmetic(shard, self.arithmetic);
+            shared::loaded_bytes(shard, (&weights).into(), self)
+        }
         #[cfg(not(feature = "cuda"))]
         Ok(0)
     }

@@ -62,8 +62,8 @@ pub struct GpuReport {
     pub name: String,
     /// Free memory in bytes.
     pub free_bytes: usize,
-    /// A known fault of the libraries on this GPU, with its remedy.
-    pub warning: Option<String>,
+    /// Known faults of the libraries on this GPU, and faults of int8, which is never a default.
+    pub warnings: Vec<String>,
     /// Number of checks of kernels.
     pub checks: usize,
     /// Largest error of the checks that hold, as a fraction of its limit.

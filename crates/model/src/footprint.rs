@@ -4,6 +4,7 @@ use architecture::{Config, DeltaRuleSizes, DeltaRuleTensors, Dtype, LayerTensors
 use protocol::{LABEL_OUTPUTS, MAX_LABELS, VOCAB_PARTS};
 
 use crate::cache::PageBytes;
+use crate::compute::Compute;
 use crate::error::Result;
 use crate::pool_size::PoolSize;
 use crate::weights::{AdapterRanks, DeviceMatrix};
@@ -32,7 +33,7 @@ pub struct Footprint {
 /// rows.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StepBuffers<T> {
-    /// Residual stream, [rows, hidden].
+    /// Residual stream, [rows, hidden]; f32 in int8.
     pub(crate) residual: T,
     /// Normed residual stream, [rows, hidden].
     pub(crate) normed: T,
@@ -60,6 +61,12 @@ pub(crate) struct StepBuffers<T> {
     pub(crate) delta_states: T,
     /// The log-sum-exp of each section of a language model's logits, [`MAX_LOGIT_ROWS`] rows, f32.
     pub(crate) section_sums: T,
+    /// The input of a matmul in int8, with a further row for the second term of each second row.
+    pub(crate) rounded: T,
+    /// The scale of each of these rows, f32.
+    pub(crate) row_scales: T,
+    /// The output of that matmul, int32.
+    pub(crate) sums: T,
 }
 
 /// Number of steps that are planned, sent or computed at the same time.
@@ -100,30 +107,23 @@ pub(crate) const MATRIX_ALIGNMENT: usize = 256;
 // === impl Footprint ===
 
 impl Footprint {
-    /// Computes the memory of each of `world_size` ranks for numbers of `dtype` and steps of at most `step_tokens`
-    /// tokens. `adapters` are computed beside the model. `world_size` must fit the model: see
-    /// [`Config::check_world_size`].
+    /// Computes the memory of each of `world_size` ranks. `adapters` are computed beside the model. `world_size` must fit
+    /// the model: see [`Config::check_world_size`].
     ///
     /// # Errors
     /// If the model is no decoder.
-    pub fn new(
-        config: &Config,
-        world_size: usize,
-        dtype: Dtype,
-        step_tokens: usize,
-        adapters: &[AdapterRanks],
-    ) -> Result<Self> {
+    pub fn new(config: &Config, world_size: usize, compute: &Compute, adapters: &[AdapterRanks]) -> Result<Self> {
         // no rank has more parts of the vocabulary than the last one
-        Ok(Self::for_shard(&ModelShard::new(config, world_size - 1, world_size)?, dtype, step_tokens, adapters))
+        Ok(Self::for_shard(&ModelShard::new(config, world_size - 1, world_size)?, compute, adapters))
     }
 
-    pub(crate) fn for_shard(shard: &ModelShard, dtype: Dtype, step_tokens: usize, adapters: &[AdapterRanks]) -> Self {
-        let SlotSizes { upload, download } = SlotSizes::new(&shard.config, dtype, step_tokens);
+    pub(crate) fn for_shard(shard: &ModelShard, compute: &Compute, adapters: &[AdapterRanks]) -> Self {
+        let SlotSizes { upload, download } = SlotSizes::new(&shard.config, compute.dtype, compute.step_rows());
         Self {
-            weights: weight_bytes(shard, dtype.size()),
-            adapters: adapters_bytes(shard, dtype.size(), step_tokens, adapters)
+            weights: DeviceMatrix::all(shard).map(|matrix| matrix_bytes(&matrix, compute)).sum(),
+            adapters: adapters_bytes(shard, compute.dtype.size(), compute.step_rows(), adapters)
                 .next_multiple_of(ALLOCATION_GRANULARITY),
-            buffers: StepBuffers::sizes(shard, dtype.size(), step_tokens).total(),
+            buffers: StepBuffers::sizes(shard, compute).total(),
             plans: MAX_STEPS_IN_FLIGHT * (upload + download),
             pool: 0,
             nccl: if shard.world_size > 1 { (shard.world_size + 1) * NCCL_BYTES_PER_RANK } else { 0 },
@@ -165,15 +165,19 @@ impl<T> StepBuffers<T> {
             delta_rates: convert(self.delta_rates),
             delta_states: convert(self.delta_states),
             section_sums: convert(self.section_sums),
+            rounded: convert(self.rounded),
+            row_scales: convert(self.row_scales),
+            sums: convert(self.sums),
         }
     }
 }
 
 impl StepBuffers<usize> {
-    /// Returns the sizes of the buffers for `rows` rows, in bytes.
-    pub(crate) fn sizes(shard: &ModelShard, element_bytes: usize, rows: usize) -> Self {
+    /// Returns the sizes of the buffers in bytes.
+    pub(crate) fn sizes(shard: &ModelShard, compute: &Compute) -> Self {
         let config = &shard.config;
-        let rows = rows.next_multiple_of(MATMUL_ROWS);
+        let element_bytes = compute.dtype.size();
+        let rows = compute.step_rows().next_multiple_of(MATMUL_ROWS);
         let hidden = rows * config.hidden * element_bytes;
         let (projected, mixed): (Vec<_>, Vec<_>) =
             config.layers.iter().map(|layer| shard.mixer_widths(layer.kind)).unzip();
@@ -182,8 +186,13 @@ impl StepBuffers<usize> {
         let tables = config.ropes.len() * rope_table_bytes(config.head_dim, rows);
         let delta = shard.delta_rule.map(|sizes| DeltaRuleBytes::new(sizes, element_bytes, rows)).unwrap_or_default();
 
+        let is_int8 = compute.has_int8_on_device();
+        let terms =
+            if is_int8 { (compute.step_rows() + compute.max_second_rows()).next_multiple_of(MATMUL_ROWS) } else { 0 };
+        let (outputs, inputs): (Vec<_>, Vec<_>) = shard.matrix_shapes().into_iter().unzip();
+
         let sizes = Self {
-            residual: hidden,
+            residual: if is_int8 { rows * config.hidden * size_of::<f32>() } else { hidden },
             normed: hidden,
             partial: hidden,
             projected: rows * widest(&projected) * element_bytes,
@@ -201,6 +210,9 @@ impl StepBuffers<usize> {
                 Output::Labels => section_sums_bytes(config.vocab, shard.vocab_parts().len()),
                 Output::Score | Output::Features => 0,
             },
+            rounded: terms * widest(&inputs),
+            row_scales: terms * size_of::<f32>(),
+            sums: terms * widest(&outputs) * size_of::<i32>(),
         };
         sizes.map(|bytes| bytes.next_multiple_of(MATRIX_ALIGNMENT))
     }
@@ -225,14 +237,9 @@ impl AdapterRanks {
     }
 }
 
-/// Returns the size of the matrices of a rank.
-fn weight_bytes(shard: &ModelShard, element_bytes: usize) -> usize {
-    DeviceMatrix::all(shard).map(|matrix| matrix_bytes(&matrix, element_bytes)).sum()
-}
-
 /// Returns the size of the allocation of a matrix.
-pub(crate) fn matrix_bytes(matrix: &DeviceMatrix, element_bytes: usize) -> usize {
-    (matrix.elements() * element_bytes).next_multiple_of(ALLOCATION_GRANULARITY)
+pub(crate) fn matrix_bytes(matrix: &DeviceMatrix, compute: &Compute) -> usize {
+    matrix.bytes(compute).next_multiple_of(ALLOCATION_GRANULARITY)
 }
 
 /// Returns the size of the weights of all adapters and the buffer for their products. They are allocated at once.
@@ -347,10 +354,10 @@ impl SlotSizes {
 }
 
 /// Returns the maximum size of the lists that a pool adds to a plan. A step may write every slot once. Each write has a
-/// record, and that of a state also adds a visit.
+/// record, and that of a state also adds a visit. A second row may list the pages of its prefix again.
 fn pool_plan_bytes(pool: PoolSize, step_tokens: usize) -> usize {
-    (pool.max_listed_pages(step_tokens) + (pool.pages + 2 * pool.states) * RECORD_WORDS) * size_of::<u32>()
+    (2 * pool.max_listed_pages(step_tokens) + (pool.pages + 2 * pool.states) * RECORD_WORDS) * size_of::<u32>()
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -64,6 +64,17 @@ impl Pending {
         }
     }
 
+    /// Joins the results of several steps, in their order.
+    #[cfg(any(feature = "cuda", feature = "host-kernels"))]
+    pub(crate) fn concat(steps: Vec<Self>) -> Self {
+        Self::later(|| {
+            let results = steps.into_iter().map(Self::wait).collect::<Result<Vec<_>>>()?;
+            let mut joined = Partials::empty(results.first().map_or(0, Partials::outputs));
+            results.iter().flat_map(Partials::iter).for_each(|partial| joined.push(partial));
+            Ok(joined)
+        })
+    }
+
     /// Blocks until the step is computed. May be called on any thread. Returns the rank's partial results, one for each
     /// sequence of the batch, in the order in which they were pushed.
     ///

@@ -1,8 +1,8 @@
 //! The check at load: steps that show whether the GPUs of a replica compute what the CPU does.
 //!
 //! The ranks compute them as [`Pass::LoadCheck`], with the weights, buffers and communicator that they serve with.
-//! - A few conversations with a shared prompt must be close to the CPU's results. The CPU computes in f32, and
-//!   rounds queries and keys as the GPUs do.
+//! - A few conversations with a shared prompt must be close to the CPU's results. The CPU computes in f32, or in
+//!   int8 if the GPUs do, and rounds queries and keys as the GPUs do.
 //! - So must the logits and the parts of the vocabulary that a language model's head computes from these layers.
 //! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
 //!   the overlap of communication and computation.
@@ -18,6 +18,7 @@ use collective::{Activations, Solo};
 use protocol::{MAX_LABELS, Outputs, Partials};
 
 pub use self::cache::CacheCheck;
+use crate::compute::Compute;
 use crate::cpu::CpuModel;
 use crate::error::Result;
 use crate::layers::{Imitation, LanguageHead, Loader};
@@ -53,16 +54,16 @@ const ADAPTER_TOKENS: usize = 24;
 // === impl LoadCheck ===
 
 impl LoadCheck {
-    /// Creates the check for steps in `dtype` of at most `step_tokens` tokens. Reads the first layers, and computes
-    /// them on the threads of the calling rayon pool.
+    /// Creates the check for the steps of `compute`. Reads the first layers, and computes them on the threads of the calling rayon pool.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.
-    pub fn new(config: &Config, files: &WeightFiles, dtype: Dtype, step_tokens: usize) -> Result<Self> {
+    pub fn new(config: &Config, files: &WeightFiles, compute: &Compute) -> Result<Self> {
+        let step_tokens = compute.step_tokens;
         let named_adapters = files.unmerged().count() - usize::from(files.has_default());
         let conversations = conversations(config, named_adapters, step_tokens);
         let batch = pack(config, &conversations);
-        let expected = compute_on_cpu(config, files, dtype, &batch)?;
+        let expected = compute_on_cpu(config, files, compute, &batch)?;
 
         // a step is sorted by tokens, so these first tokens put the conversations in its middle
         let room = step_tokens - batch.tokens.len();
@@ -153,16 +154,22 @@ fn relative_distance(found: impl Iterator<Item = f32>, expected: &[f32]) -> f64 
     if relative.is_nan() { f64::INFINITY } else { relative }
 }
 
-fn compute_on_cpu(model_config: &Config, files: &WeightFiles, dtype: Dtype, batch: &PackedBatch) -> Result<Partials> {
+fn compute_on_cpu(
+    model_config: &Config,
+    files: &WeightFiles,
+    compute: &Compute,
+    batch: &PackedBatch,
+) -> Result<Partials> {
     let config = Pass::LoadCheck.config(model_config);
     let shard = ModelShard::new(&config, 0, 1)?;
     let language_shard =
         if model_config.output == Output::Labels { Some(ModelShard::new(model_config, 0, 1)?) } else { None };
     let (weights, adapted) = Weights::open_variants(language_shard.as_ref().unwrap_or(&shard), files)?;
+    let weights = weights.with_arithmetic(&shard, compute.arithmetic);
 
     let loader = Loader { shard, weights: &weights, adapted: &adapted, collective: Arc::new(Solo) };
     let model = CpuModel::load(&loader, &Pass::LoadCheck.layers(&config))?;
-    let model = model.imitating(Imitation { pass: Pass::LoadCheck, dtype });
+    let model = model.imitating(Imitation { pass: Pass::LoadCheck, dtype: compute.dtype });
     let features =
         if files.has_default() { model.forward(&batch.with_default_adapter()) } else { model.forward(batch) }?;
     drop(model);

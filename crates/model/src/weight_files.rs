@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use architecture::Head;
+use ops::Arithmetic;
 
 /// The weights of a model.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -63,6 +64,11 @@ impl WeightFiles {
     /// Iterates over the adapters that are computed beside the base.
     pub fn unmerged(&self) -> impl Iterator<Item = &AdapterFiles> {
         self.adapters.iter().filter(|adapter| adapter.mode != AdapterMode::Merged)
+    }
+
+    /// Iterates over the adapters that keep their own matrices in an arithmetic. Some cannot merge any.
+    pub fn beside_base(&self, arithmetic: Arithmetic) -> impl Iterator<Item = &AdapterFiles> {
+        self.adapters.iter().filter(move |adapter| adapter.mode != AdapterMode::Merged || !arithmetic.merges_adapters())
     }
 
     /// Returns true if an adapter beside the base computes the conversations that name none.

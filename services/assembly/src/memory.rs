@@ -158,7 +158,7 @@ pub(crate) fn free_without_prefix_caches(place: MemoryPlace) -> Option<usize> {
 /// If there is too little, with both numbers.
 pub(crate) fn check_gpu(config: &Config, compute: &Compute, world_size: usize) -> Result<()> {
     let Some(free) = compute.free_memory().map_err(|error| error.on_device(compute.device))? else { return Ok(()) };
-    let needed = Footprint::new(config, world_size, compute.dtype, compute.step_tokens, &[])?.total();
+    let needed = Footprint::new(config, world_size, compute, &[])?.total();
     if needed <= free {
         return Ok(());
     }

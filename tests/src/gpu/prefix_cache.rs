@@ -151,7 +151,7 @@ fn a_pool_takes_its_planned_memory_and_gives_it_back() {
 
         let size = PoolSize { pages: 300, states: 100 };
         let bytes = PageBytes::new(&config, 1, &compute);
-        let planned = Footprint::new(&config, 1, compute.dtype, 128, &[]).unwrap().with_pool(bytes, size, 128).pool;
+        let planned = Footprint::new(&config, 1, &compute, &[]).unwrap().with_pool(bytes, size, 128).pool;
         model.resize_pool(size).unwrap();
         let taken = without_pool - free_bytes();
         assert!(bytes.page * size.pages < taken && taken <= planned, "{taken} of {planned}");

@@ -136,7 +136,7 @@ fn the_plan_of_memory_leaves_out_the_matrices_that_are_loaded() {
 
         // leave exactly what a version needs without the weights of its base
         let ranks = AdapterRanks::read(&files.adapters[0]).unwrap();
-        let footprint = Footprint::new(&config(), 1, compute.dtype, STEP_TOKENS, &[ranks]).unwrap();
+        let footprint = Footprint::new(&config(), 1, &compute, &[ranks]).unwrap();
         let needed = (footprint.total() - footprint.weights + WORKSPACE_BYTES).next_multiple_of(512);
         let context = Arc::new(CudaDriver::get().unwrap().open(0).unwrap());
         let _taken = context.allocate(free_bytes(&compute) - needed).unwrap();

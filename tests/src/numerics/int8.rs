@@ -130,11 +130,9 @@ fn inspect_counts_half_the_bytes_of_bf16_for_the_layers() {
 }
 
 #[test]
-fn encoders_and_gpus_are_refused_with_the_dtype_to_use() {
+fn encoders_are_refused_with_the_dtype_to_use() {
     for encoder in ["bert", "deberta-v3"] {
         let call = score(&repo_root().join("tests/golden/encoders").join(encoder), &[INT8], question()).call;
         assert!(call.status == Some(2) && call.stderr.contains("int16"), "{}", call.stderr);
     }
-    let call = score(&golden("qwen3"), &[INT8, "--device=cuda"], question()).call;
-    assert!(call.status == Some(2) && call.stderr.contains("choose dtype bf16, or device cpu"), "{}", call.stderr);
 }

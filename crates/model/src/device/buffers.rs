@@ -11,13 +11,13 @@ use crate::error::{Error, Result};
 use crate::file_cache::FILE_CACHE_ADVICE;
 use crate::footprint::{Footprint, StepBuffers};
 
-/// Allocates the buffers for steps of `rows` rows.
+/// Allocates the buffers for the steps of `compute`.
 pub(super) fn allocate(
     shard: &ModelShard,
     device: &dyn Device,
-    rows: usize,
+    compute: &Compute,
 ) -> Result<(StepBuffers<DeviceAddress>, Memory)> {
-    let sizes = StepBuffers::sizes(shard, device.dtype().size(), rows);
+    let sizes = StepBuffers::sizes(shard, compute);
     let memory = device.allocate(sizes.total())?;
 
     let mut end = memory.address();
@@ -40,12 +40,12 @@ pub(super) fn check_memory(
     // before the matrices are counted, or one that another model loads meanwhile would be neither free nor counted
     let Some(free) = device.free_memory()? else { return Ok(()) };
 
-    let Compute { dtype, step_tokens, pool, .. } = *compute;
+    let Compute { step_tokens, pool, .. } = *compute;
+    let dtype = compute.dtype_name();
     let adapters = adapter_ranks(source);
     let loaded = shared::loaded_bytes(shard, source, compute)?;
     let page_bytes = PageBytes::new(&shard.config, shard.world_size, compute);
-    let mut needed =
-        Footprint::for_shard(shard, dtype, step_tokens, &adapters).with_pool(page_bytes, pool, step_tokens);
+    let mut needed = Footprint::for_shard(shard, compute, &adapters).with_pool(page_bytes, pool, step_tokens);
     needed.weights -= loaded;
     if needed.total() <= free {
         return Ok(());

@@ -6,6 +6,7 @@
 mod attention;
 mod cache;
 mod delta_rule;
+pub(crate) mod int8;
 mod labels;
 mod lora;
 mod rows;
@@ -48,6 +49,9 @@ impl Check {
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let limit = self.tolerance * self.largest;
+        if limit == 0.0 {
+            return write!(f, "{}: found {}, expected none", self.name, self.worst);
+        }
         write!(f, "{}: the error is {:.2e}, at most {limit:.2e} is allowed", self.name, self.worst)
     }
 }
@@ -193,6 +197,11 @@ impl KernelComparison {
         Self::new(name, vec![f64::from(u8::from(holds))], vec![1.0])
     }
 
+    /// Creates a comparison that passes if a count of wrong results is zero.
+    fn none_of(name: &str, count: usize) -> Self {
+        Self::new(name, vec![count as f64], vec![0.0])
+    }
+
     fn evaluate(&self, kernel: &str, dtype: Dtype) -> Check {
         let length_error = if self.computed.len() == self.reference.len() { 0.0 } else { f64::INFINITY };
         let difference = |(x, y): (&f64, &f64)| if x.is_finite() { (x - y).abs() } else { f64::INFINITY };
@@ -206,6 +215,7 @@ impl KernelComparison {
 }
 
 /// Generates random inputs on a device and reads outputs.
+#[derive(Clone, Copy)]
 struct TestDevice<'a> {
     device: &'a dyn Device,
 }

@@ -11,6 +11,7 @@ use collective::{Collective, RowSplit};
 use super::{Device, DeviceAddress, FillBuffer, Launch, Matrix, Memory, Slot, SlotSizes, WeightShape};
 use crate::error::{Error, Result};
 use crate::numbers::{from_bytes, to_bytes};
+use crate::weights::MatrixFormat;
 
 unsafe extern "C" {
     fn assay_host_launch(name: *const c_char, arguments: *const u64, shape: *const c_uint) -> c_int;
@@ -20,6 +21,9 @@ unsafe extern "C" {
 
 /// Version of the matmul that replaces cuBLAS. Must grow with every change that may change the order of additions.
 pub(crate) const MATMUL_VERSION: u32 = 2;
+
+/// Size of the shared memory of a block, as on an H200.
+const SHARED_BYTES: usize = 227 << 10;
 
 /// Returns a hash of results of this machine's math library.
 pub(crate) fn probe() -> u32 {
@@ -72,6 +76,10 @@ impl Device for HostDevice {
         self.dtype
     }
 
+    fn max_shared_bytes(&self) -> usize {
+        SHARED_BYTES
+    }
+
     fn allocate(&self, bytes: usize) -> Result<Memory> {
         // sets all bits, which is NaN, to show reads of uninitialized memory
         let mut words = vec![u128::MAX; bytes.div_ceil(16).max(1)];
@@ -112,10 +120,11 @@ impl Device for HostDevice {
     }
 
     fn matmul(&self, matrix: &Matrix, x: DeviceAddress, rows: usize, out: DeviceAddress) -> Result<()> {
-        let dtype = match self.dtype {
-            Dtype::F32 => 0,
-            Dtype::Bf16 => 1,
-            Dtype::F16 => 2,
+        let dtype = match matrix.format {
+            MatrixFormat::Float(Dtype::F32) => 0,
+            MatrixFormat::Float(Dtype::Bf16) => 1,
+            MatrixFormat::Float(Dtype::F16) => 2,
+            MatrixFormat::Int8 => 3,
         };
         let shape = [rows, matrix.output, matrix.input];
         // SAFETY: the three matrices are in allocated memory and have these shapes.

@@ -16,6 +16,7 @@ use super::layers::DeviceHead;
 use super::plan::DevicePlan;
 use super::{Device, Slot, SlotSizes};
 use crate::cache::PageChecksums;
+use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::MAX_STEPS_IN_FLIGHT;
 use crate::layers::{ScoreHead, checksum};
@@ -61,18 +62,18 @@ enum State {
 
 impl StepsInFlight {
     /// Allocates the slots.
-    pub(super) fn new(device: &dyn Device, step_tokens: usize, shard: &ModelShard, head: DeviceHead) -> Result<Self> {
+    pub(super) fn new(device: &dyn Device, compute: &Compute, shard: &ModelShard, head: DeviceHead) -> Result<Self> {
         let hidden = shard.config.hidden;
         let features = ScoreHead::features(hidden, shard.rank_range(hidden));
 
         let dtype = device.dtype();
-        let sizes = SlotSizes::new(&shard.config, dtype, step_tokens);
+        let sizes = SlotSizes::new(&shard.config, dtype, compute.step_rows());
         let free_slots = (0..MAX_STEPS_IN_FLIGHT).map(|_| device.allocate_slot(sizes)).collect::<Result<_>>()?;
         let queue = Mutex::new(StepQueue { free_slots, slot_sizes: sizes, running: VecDeque::new() });
         Ok(Self {
             queue,
             page_checksums: Mutex::default(),
-            step_tokens,
+            step_tokens: compute.step_tokens,
             step_sizes: sizes,
             head,
             features,

@@ -1,10 +1,13 @@
 //! The arguments of the kernels, with the same fields as in kernels/args.h, and functions that launch them.
 
+pub(crate) mod int8;
+
 use architecture::{DeltaRuleSizes, Dtype, ModelShard};
 
 #[cfg(feature = "cuda")]
 use super::KernelSet;
 use super::{Device, DeviceAddress, Launch, OperationCost};
+use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::{RANK_STEP, SECTION_TOKENS};
 
@@ -575,7 +578,11 @@ impl Kernels<'_> {
 ///
 /// # Errors
 /// [`Error::Device`] naming the size.
-pub(crate) fn check_model(shard: &ModelShard) -> Result<()> {
+pub(crate) fn check_model(shard: &ModelShard, compute: &Compute) -> Result<()> {
+    if compute.has_int8_on_device() {
+        int8::check_widths(shard)?;
+    }
+
     let hidden = shard.config.hidden;
     let head_dim = shard.config.head_dim;
     if hidden > MAX_HIDDEN {

@@ -87,13 +87,3 @@ pub(crate) struct DeviceWeights {
     /// Frequencies of each rotary embedding, [head_dim / 2], f32.
     pub(crate) inverse_frequencies: Vec<DeviceAddress>,
 }
-
-impl DeviceLayer {
-    /// Splits the fused matrix into the first `query_width` rows, for queries, and the rest.
-    pub(crate) fn split_queries(&self, query_width: usize, element_bytes: usize) -> (Matrix, Matrix) {
-        let fused = self.queries_keys_values;
-        let queries = Matrix { output: query_width, ..fused };
-        let weight = fused.weight + query_width * fused.input * element_bytes;
-        (queries, Matrix { weight, output: fused.output - query_width, input: fused.input })
-    }
-}

@@ -12,6 +12,8 @@ use super::adapters::AdapterLoader;
 #[cfg(feature = "trial")]
 use super::hash;
 #[cfg(feature = "trial")]
+use super::kernels::int8::{Int8Buffers, Int8Kernels, Int8Operand, Terms};
+#[cfg(feature = "trial")]
 use super::kernels::{Fill, Kernels};
 use super::labels::LabelHead;
 use super::layers::{
@@ -22,7 +24,7 @@ use super::shared::MatrixMemory;
 #[cfg(feature = "trial")]
 use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
-use super::{Device, DeviceAddress, Matrix, Memory};
+use super::{Device, DeviceAddress, Matrix, Memory, WeightShape};
 use crate::compute::Compute;
 use crate::error::{Error, Result};
 use crate::footprint::MATRIX_ALIGNMENT;
@@ -30,14 +32,15 @@ use crate::footprint::MATRIX_ALIGNMENT;
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::pass::Pass;
-use crate::weights::DeviceMatrix;
 use crate::weights::device_layout::ReadPanel;
+use crate::weights::{DeviceMatrix, MatrixFormat};
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {
     shard: &'a ModelShard,
     source: WeightSource<'a>,
     device: &'a dyn Device,
+    compute: Compute,
     adapters: Option<AdapterLoader<'a>>,
     matrices: Vec<(DeviceMatrix, Arc<MatrixMemory>)>,
     /// The unused rest of the last block for vectors.
@@ -60,11 +63,11 @@ impl<'a> DeviceLoader<'a> {
         compute: &Compute,
     ) -> Result<Self> {
         let _turn = GpuTurn::for_loading(compute.device.gpu().as_slice());
-        let adapters = AdapterLoader::new(shard, source, device, compute.step_tokens)?;
+        let adapters = AdapterLoader::new(shard, source, device, compute.step_rows())?;
 
         let mut matrices = Vec::new();
         for matrix in DeviceMatrix::all(shard) {
-            let allocate = || device.allocate(matrix.elements() * device.dtype().size());
+            let allocate = || device.allocate(matrix.bytes(compute));
             let memory = MatrixMemory::get_or_allocate(&matrix, source, compute, allocate)?;
             matrices.push((matrix, memory));
         }
@@ -72,6 +75,7 @@ impl<'a> DeviceLoader<'a> {
             shard,
             source,
             device,
+            compute: *compute,
             adapters,
             matrices,
             next_vector: DeviceAddress::NONE,
@@ -226,27 +230,66 @@ impl<'a> DeviceLoader<'a> {
 
         let weight = memory.address();
         self.allocations.push(memory);
-        Ok(Matrix { weight, output: matrix.rows, input: matrix.columns() })
+
+        let shape = WeightShape { output: matrix.rows, input: matrix.columns() };
+        let mut loaded = Matrix::new(weight, shape, matrix.format(&self.compute));
+        if loaded.format == MatrixFormat::Int8 {
+            loaded.scales = weight + matrix.scales_offset();
+            loaded.input_factors = weight + matrix.input_factors_offset();
+        }
+        Ok(loaded)
     }
 
-    /// Reads the slices of a matrix. Returns when they are on the device.
+    /// Reads a matrix. Returns when it is on the device.
     fn upload_matrix(&self, matrix: &DeviceMatrix, to: DeviceAddress, mut panels: PanelSource<'_>) -> Result<()> {
         let device = self.device;
-        let mut slice_offset = 0;
-        for slice in &matrix.slices {
-            let mut upload = |offset_in_slice: usize, len, read: ReadPanel<'_>| {
-                let offset = slice_offset + offset_in_slice;
-                device.upload_read(to + offset, len, &mut |panel| panels.fill(offset, panel, read))
-            };
-            match self.source {
-                WeightSource::Files { weights, .. } => weights.read_for_device(slice, device.dtype(), &mut upload)?,
-                #[cfg(feature = "trial")]
-                WeightSource::Random { .. } => self.fill_random_slice(slice, to + slice_offset)?,
-            }
-            slice_offset += slice.elements() * device.dtype().size();
-        }
+        let mut upload = |offset: usize, len, read: ReadPanel<'_>| {
+            device.upload_read(to + offset, len, &mut |panel| panels.fill(offset, panel, read))
+        };
 
+        match (self.source, matrix.format(&self.compute)) {
+            (WeightSource::Files { weights, .. }, MatrixFormat::Int8) => {
+                weights.read_int8_for_device(matrix, &mut upload)?
+            }
+            (WeightSource::Files { weights, .. }, MatrixFormat::Float(dtype)) => {
+                let mut start = 0;
+                for slice in &matrix.slices {
+                    weights
+                        .read_for_device(slice, dtype, &mut |offset, len, read| upload(start + offset, len, read))?;
+                    start += slice.elements() * dtype.size();
+                }
+            }
+            #[cfg(feature = "trial")]
+            (WeightSource::Random { .. }, MatrixFormat::Int8) => self.fill_random_int8(matrix, to)?,
+            #[cfg(feature = "trial")]
+            (WeightSource::Random { .. }, MatrixFormat::Float(_)) => self.fill_random(matrix, to)?,
+        }
         device.wait_for_uploads()
+    }
+
+    /// Generates a random matrix in bf16, and lets the device round it. All inputs have the same balance.
+    #[cfg(feature = "trial")]
+    fn fill_random_int8(&self, matrix: &DeviceMatrix, to: DeviceAddress) -> Result<()> {
+        let device = self.device;
+        let floats = device.allocate(matrix.elements() * device.dtype().size())?;
+        self.fill_random(matrix, floats.address())?;
+
+        let input_factors = to + matrix.input_factors_offset();
+        let width = matrix.columns();
+        device.upload(input_factors, pulp::bytemuck::cast_slice(&ops::input_factors(&vec![1.0; width])))?;
+        let buffers = Int8Buffers { rounded: to, row_scales: to + matrix.scales_offset(), sums: DeviceAddress::NONE };
+        let kernels = Int8Kernels { kernels: Kernels { device }, terms: Terms::single(matrix.rows) };
+        kernels.convert(Int8Operand::bf16(floats.address(), width), buffers.rounded_rows(input_factors, width))?;
+        device.wait_for_uploads()
+    }
+
+    #[cfg(feature = "trial")]
+    fn fill_random(&self, matrix: &DeviceMatrix, mut to: DeviceAddress) -> Result<()> {
+        for slice in &matrix.slices {
+            self.fill_random_slice(slice, to)?;
+            to = to + slice.elements() * self.device.dtype().size();
+        }
+        Ok(())
     }
 
     /// Generates a slice of a random matrix. The matrix is the same for any number of ranks.

@@ -64,6 +64,7 @@ use crate::error::{Error, Result};
 pub(crate) use crate::footprint::SlotSizes;
 use crate::forward::Forward;
 use crate::layers::Loader;
+use crate::weights::MatrixFormat;
 pub(crate) use crate::weights::device_layout::FillBuffer;
 
 /// Returns the version of the device code for a replica of `world_size` ranks. Must grow with every change that may
@@ -73,18 +74,28 @@ pub(crate) fn kernel_version(world_size: usize) -> u32 {
     if world_size == 2 { 3 } else { 2 }
 }
 
+/// Version of the device code that only int8 uses. It grows in the same way.
+pub(crate) const INT8_KERNEL_VERSION: u32 = 1;
+
 /// Loads a rank's shard of a checkpoint to the device that `compute` selects.
 ///
 /// # Errors
 /// If the device is missing, does not support the model or has too little memory, or if a tensor is missing or invalid.
 pub(crate) fn load(loader: &Loader<'_>, compute: &Compute) -> Result<Box<dyn Forward>> {
     let collective = Arc::clone(&loader.collective);
+    let source = WeightSource::Files { weights: loader.weights, adapted: loader.adapted };
     let device: Box<dyn Device> = match compute.device {
         #[cfg(feature = "cuda")]
         DeviceKind::Cuda(ordinal) => {
             let device = cuda::CudaDevice::open(ordinal, compute, collective)?;
-            kernels::check_model(&loader.shard)?;
+            kernels::check_model(&loader.shard, compute)?;
             device.check_attention(loader.shard.config.head_dim, compute.gpu.attention)?;
+            if compute.has_int8_on_device() {
+                // the check needs about the memory of the step's buffers, and this error explains a lack of it
+                buffers::check_memory(&loader.shard, source, &device, compute)?;
+                device.prepare_matmuls(&WeightShape::all(&loader.shard))?;
+                device.check_int8(&loader.shard, compute)?;
+            }
             Box::new(device)
         }
         #[cfg(feature = "host-kernels")]
@@ -92,17 +103,21 @@ pub(crate) fn load(loader: &Loader<'_>, compute: &Compute) -> Result<Box<dyn For
         _ => return Err(Error::without_cuda()),
     };
 
-    let source = WeightSource::Files { weights: loader.weights, adapted: loader.adapted };
     let model = DeviceModel::load(&loader.shard.config, source, device, compute)?;
     Ok(Box::new(Arc::new(model)))
 }
 
-/// A weight matrix, [out, in], in the device's dtype.
+/// A weight matrix, [out, in].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Matrix {
     pub(crate) weight: DeviceAddress,
     pub(crate) output: usize,
     pub(crate) input: usize,
+    pub(crate) format: MatrixFormat,
+    /// The scale of each output, f32. Only int8 has them.
+    pub(crate) scales: DeviceAddress,
+    /// The factor of each input before it is rounded, f32. Only int8 has them.
+    pub(crate) input_factors: DeviceAddress,
 }
 
 /// The shape of a weight matrix.
@@ -110,6 +125,22 @@ pub(crate) struct Matrix {
 pub(crate) struct WeightShape {
     pub(crate) output: usize,
     pub(crate) input: usize,
+}
+
+impl Matrix {
+    /// Creates a matrix without scales and factors.
+    pub(crate) fn new(weight: DeviceAddress, shape: WeightShape, format: MatrixFormat) -> Self {
+        let WeightShape { output, input } = shape;
+        Self { weight, output, input, format, scales: DeviceAddress::NONE, input_factors: DeviceAddress::NONE }
+    }
+
+    /// Splits the matrix into its first `outputs` rows and the others.
+    pub(crate) fn split_at(self, outputs: usize) -> (Self, Self) {
+        let weight = self.weight + outputs * self.input * self.format.operand_bytes();
+        let scales =
+            if self.format == MatrixFormat::Int8 { self.scales + outputs * size_of::<f32>() } else { self.scales };
+        (Self { output: outputs, ..self }, Self { weight, scales, output: self.output - outputs, ..self })
+    }
 }
 
 impl WeightShape {
@@ -137,12 +168,15 @@ pub(crate) struct Launch<'a> {
 /// A device with its own memory and a queue. All operations except `download` and `Slot::wait` are only enqueued. They
 /// run in order, except for the communication between ranks ([`Self::enqueue_collective`]).
 pub(crate) trait Device: Send + Sync {
-    /// Returns the dtype of weights and activations.
+    /// Returns the dtype of activations, and of weights that are not in int8.
     fn dtype(&self) -> Dtype;
 
     fn kernel_set(&self) -> KernelSet {
         KernelSet::Full
     }
+
+    /// Returns the size of the shared memory that a block may have. Only the kernels for int8 ask.
+    fn max_shared_bytes(&self) -> usize;
 
     fn allocate(&self, bytes: usize) -> Result<Memory>;
 
@@ -172,7 +206,7 @@ pub(crate) trait Device: Send + Sync {
     fn launch(&self, launch: &Launch<'_>) -> Result<()>;
 
     /// Sets `out` [rows, matrix.output] to `x` [rows, matrix.input] times the transposed matrix. The bits of a row do
-    /// not depend on the number of rows.
+    /// not depend on the number of rows. The format of the matrix decides those of `x` and `out`.
     ///
     /// Both buffers must be padded to whole tiles (`footprint::MATMUL_ROWS`). The padding of `x` may have any content.
     /// The padding of `out` is overwritten.

@@ -5,17 +5,19 @@
 
 mod attention;
 mod delta_rule;
+mod fused;
 mod last_layer;
 mod projections;
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use architecture::{Config, ModelShard};
+use architecture::{Config, Dtype, ModelShard};
 use batch::PackedBatch;
 use parking_lot::Mutex;
 use protocol::{MAX_LABELS, Partials};
 
+use super::adapters::adapter_ranks;
 use super::buffers;
 use super::in_flight::StepsInFlight;
 use super::kernels::{self, Embed, Kernels, Norm, RopeTable, SHORT_TILE_ROWS};
@@ -41,9 +43,9 @@ pub(crate) struct DeviceModel {
     /// None if the host computes the head.
     label_head: Option<LabelHead>,
     buffers: StepBuffers<DeviceAddress>,
-    /// Maximum number of tokens in a step.
-    step_tokens: usize,
-    attention_kernel: AttentionKernel,
+    compute: Compute,
+    /// True if the inner layers are those of `fused.rs`.
+    is_fused: bool,
     in_flight: StepsInFlight,
     split_limits: SplitLimits,
     pool: Mutex<DevicePool>,
@@ -57,6 +59,7 @@ pub(crate) struct DeviceModel {
 #[derive(Clone, Copy)]
 struct ResidualStream {
     residual: DeviceAddress,
+    residual_dtype: Dtype,
     normed: DeviceAddress,
 }
 
@@ -75,9 +78,8 @@ impl DeviceModel {
         compute: &Compute,
     ) -> Result<Self> {
         let source = source.into();
-        let step_tokens = compute.step_tokens;
         let shard = ModelShard::new(config, device.rank(), device.world_size())?;
-        kernels::check_model(&shard)?;
+        kernels::check_model(&shard, compute)?;
         device.prepare_matmuls(&WeightShape::all(&shard))?;
         buffers::check_memory(&shard, source, &*device, compute)?;
 
@@ -89,15 +91,16 @@ impl DeviceModel {
         };
         let (weights, mut allocations) = loader.load()?;
 
-        let (buffers, buffer_memory) = buffers::allocate(&shard, &*device, step_tokens)?;
+        let (buffers, buffer_memory) = buffers::allocate(&shard, &*device, compute)?;
         allocations.push(buffer_memory);
-        let in_flight = StepsInFlight::new(&*device, step_tokens, &shard, head)?;
+        let in_flight = StepsInFlight::new(&*device, compute, &shard, head)?;
 
-        let attention_kernel = compute.gpu.attention;
+        let is_alone = shard.world_size == 1 && adapter_ranks(source).is_empty();
+        let is_fused = compute.has_int8_on_device() && is_alone && shard.delta_rule.is_none();
         let split_limits = SplitLimits {
             // a single rank has no communication that could overlap with computation
             parts: if shard.world_size > 1 { MAX_PARTS } else { 1 },
-            tile_rows: match attention_kernel {
+            tile_rows: match compute.gpu.attention {
                 AttentionKernel::Fast => Kernels { device: &*device }.max_tile_rows(config.head_dim),
                 AttentionKernel::Plain => SHORT_TILE_ROWS,
             },
@@ -108,8 +111,8 @@ impl DeviceModel {
             weights,
             label_head,
             buffers,
-            step_tokens,
-            attention_kernel,
+            compute: *compute,
+            is_fused,
             in_flight,
             split_limits,
             _allocations: allocations,
@@ -139,12 +142,26 @@ impl DeviceModel {
         }
 
         let labels: usize = batch.labels.iter().map(|labels| labels.len()).sum();
-        let max_labels = self.step_tokens * MAX_LABELS;
+        let max_labels = self.compute.step_tokens * MAX_LABELS;
         if labels > max_labels {
             return Err(Error::Sequence(format!("a step with {labels} labels exceeds the maximum of {max_labels}")));
         }
 
-        let mut plan = DevicePlan::new(batch, self.split_limits);
+        if !self.compute.has_int8_on_device() {
+            return self.start(DevicePlan::new(batch, self.split_limits), pass);
+        }
+
+        let mut pending = Vec::new();
+        for part in batch.split_sequences(self.compute.max_second_rows()) {
+            let mut plan = DevicePlan::new(&part.with_second_rows(), self.split_limits);
+            plan.second_rows = plan.pooled_rows;
+            pending.push(self.start(plan, pass)?);
+        }
+        Ok(Pending::concat(pending))
+    }
+
+    /// Completes a plan and enqueues it.
+    fn start(self: &Arc<Self>, mut plan: DevicePlan, pass: Pass) -> Result<Pending> {
         plan.pass = pass;
         if self.shard.delta_rule.is_some() {
             plan = plan.with_walks();
@@ -172,8 +189,12 @@ impl DeviceModel {
         let indices = plan.pass.layers(&self.shard.config);
         let layers: Vec<_> = indices.into_iter().map(|index| &self.weights.layers[index]).collect();
         let Some(last_layer) = layers.last() else { return Ok(()) };
-        for (layer, next_layer) in layers.iter().zip(&layers[1..]) {
-            self.inner_layer(layer, next_layer, &step)?;
+        if self.is_fused {
+            self.fused_layers(&layers, &step)?;
+        } else {
+            for (layer, next_layer) in layers.iter().zip(&layers[1..]) {
+                self.inner_layer(layer, next_layer, &step)?;
+            }
         }
 
         self.wait_for_parts(plan.parts.len())?;
@@ -216,6 +237,10 @@ impl DeviceModel {
             out: self.buffers.normed,
             ..Norm::new(embedded, config.hidden, self.norm_eps())
         };
+        if self.compute.has_int8_on_device() {
+            let norm = Norm { residual_out: self.buffers.residual, ..norm };
+            return self.kernels().norm_with_f32_residual(&norm, step.plan.rows);
+        }
         self.kernels().norm(&norm, step.plan.rows)?;
 
         // each rank holds only its own rows of the residual stream
@@ -232,15 +257,16 @@ impl DeviceModel {
     ///
     /// The ranks reduce one part of the step while they compute the next part.
     fn inner_layer(&self, layer: &DeviceLayer, next_layer: &DeviceLayer, step: &DeviceStep<'_>) -> Result<()> {
-        let stream = ResidualStream { residual: self.buffers.residual, normed: self.buffers.normed };
+        let stream = self.inner_stream();
 
         if let DeviceMixer::DeltaRule(rule) = &layer.mixer {
             self.delta_rule(layer, rule, step)?;
         }
         for (index, part) in step.plan.parts.iter().enumerate() {
             self.device.wait_for_collective(index)?;
-            if let DeviceMixer::Attention(attention) = &layer.mixer {
-                self.attend(layer, attention, part, step)?;
+            if let DeviceMixer::Attention(_) = &layer.mixer {
+                let projected = self.project_input(layer, self.shard.query_width, &step.part_rows(part))?;
+                self.attend(layer, projected, part, step)?;
             }
             self.project_output(layer, &step.part_rows(part))?;
             self.reduce(index, &self.reduction_after_attention(layer, &part.rows, stream))?;
@@ -257,6 +283,13 @@ impl DeviceModel {
         Ok(())
     }
 
+    /// Returns the buffers of all layers but the last.
+    fn inner_stream(&self) -> ResidualStream {
+        // int8 keeps the CPU's precision there, because its errors come on top of all others
+        let residual_dtype = if self.compute.has_int8_on_device() { Dtype::F32 } else { self.device.dtype() };
+        ResidualStream { residual: self.buffers.residual, residual_dtype, normed: self.buffers.normed }
+    }
+
     /// Describes the sum after the output projection, which ends with the norm before the MLP.
     fn reduction_after_attention(&self, layer: &DeviceLayer, rows: &Range<usize>, stream: ResidualStream) -> Reduction {
         Reduction {
@@ -264,6 +297,7 @@ impl DeviceModel {
             partial: self.buffers.partial,
             residual: stream.residual,
             residual_out: stream.residual,
+            residual_dtype: stream.residual_dtype,
             branch_weight: layer.norms.after_attention.unwrap_or(DeviceAddress::NONE),
             weight: layer.norms.before_mlp,
             out: stream.normed,
@@ -314,7 +348,7 @@ impl DeviceModel {
 
     /// Returns the address of the table of the rotary embedding with the index `rope`.
     fn rope_table(&self, tables: DeviceAddress, rope: usize) -> DeviceAddress {
-        tables + rope * rope_table_bytes(self.shard.config.head_dim, self.step_tokens)
+        tables + rope * rope_table_bytes(self.shard.config.head_dim, self.compute.step_rows())
     }
 
     fn kernels(&self) -> Kernels<'_> {

@@ -55,6 +55,8 @@ pub(crate) struct DevicePlan {
     starts: PlanLists<usize>,
     /// Number of rows.
     pub(crate) rows: usize,
+    /// Number of the last rows that are [second rows](PackedBatch::with_second_rows).
+    pub(crate) second_rows: usize,
     /// Number of pooled rows.
     pub(crate) pooled_rows: usize,
     /// Number of tiles of the pooled rows.
@@ -119,6 +121,8 @@ pub(crate) struct DeviceStep<'a> {
 #[derive(Debug, Clone)]
 pub(crate) struct ProjectedRows {
     pub(crate) range: Range<usize>,
+    /// Number of the last ones that are second rows.
+    pub(crate) second_rows: usize,
     /// The tiles of those that are computed with adapters.
     pub(crate) adapter_tiles: AdapterTiles,
 }
@@ -170,14 +174,16 @@ impl DeviceStep<'_> {
 
     fn rows(&self, range: Range<usize>, adapter_tiles: &Range<usize>) -> ProjectedRows {
         let address = self.lists.adapter_tiles + adapter_tiles.start * RECORD_BYTES;
-        ProjectedRows { range, adapter_tiles: AdapterTiles { address, count: adapter_tiles.len() } }
+        let first_second_row = (self.plan.rows - self.plan.second_rows).clamp(range.start, range.end);
+        let second_rows = range.end - first_second_row;
+        ProjectedRows { range, second_rows, adapter_tiles: AdapterTiles { address, count: adapter_tiles.len() } }
     }
 
     /// Returns the pooled rows, after they have been gathered.
     pub(crate) fn pooled_rows(&self) -> ProjectedRows {
         let adapter_tiles =
             AdapterTiles { address: self.lists.pooled_adapter_tiles, count: self.plan.pooled_adapter_tiles };
-        ProjectedRows { range: 0..self.plan.pooled_rows, adapter_tiles }
+        ProjectedRows { range: 0..self.plan.pooled_rows, second_rows: self.plan.second_rows, adapter_tiles }
     }
 }
 
@@ -221,6 +227,7 @@ impl DevicePlan {
             words,
             starts,
             rows,
+            second_rows: 0,
             pooled_rows,
             pooled_tiles: pooled_tiles.len(),
             parts: split.parts,

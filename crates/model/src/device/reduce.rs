@@ -11,6 +11,7 @@
 
 use std::ops::Range;
 
+use architecture::Dtype;
 use collective::RowSplit;
 
 use super::DeviceAddress;
@@ -35,6 +36,8 @@ pub(crate) struct Reduction {
     pub(crate) partial: DeviceAddress,
     pub(crate) residual: DeviceAddress,
     pub(crate) residual_out: DeviceAddress,
+    /// The dtype of both. Only int8 has another one than the device.
+    pub(crate) residual_dtype: Dtype,
     pub(crate) branch_weight: DeviceAddress,
     pub(crate) weight: DeviceAddress,
     pub(crate) out: DeviceAddress,
@@ -64,16 +67,25 @@ impl Reducer<'_> {
 
     /// Returns the address of a row, or [`DeviceAddress::NONE`] if the matrix is absent.
     fn row(&self, matrix: DeviceAddress, row: usize) -> DeviceAddress {
+        self.row_in(self.kernels.device.dtype(), matrix, row)
+    }
+
+    fn row_in(&self, dtype: Dtype, matrix: DeviceAddress, row: usize) -> DeviceAddress {
         match matrix {
             DeviceAddress::NONE => matrix,
-            _ => matrix + row * self.hidden * self.kernels.device.dtype().size(),
+            _ => matrix + row * self.hidden * dtype.size(),
         }
     }
 
     /// Sums the partial results. Afterwards every rank has all rows of `out`.
     pub(crate) fn reduce(&self, reduction: &Reduction) -> Result<()> {
         let norm = self.exchange(reduction)?;
-        self.kernels.norm(&norm, self.local_rows(&reduction.rows).len())?;
+        let rows = self.local_rows(&reduction.rows).len();
+        if reduction.residual_dtype == self.kernels.device.dtype() {
+            self.kernels.norm(&norm, rows)?;
+        } else {
+            self.kernels.norm_with_f32_residual(&norm, rows)?;
+        }
 
         let has_output = reduction.weight != DeviceAddress::NONE;
         if self.splits_rows() && has_output {
@@ -87,28 +99,28 @@ impl Reducer<'_> {
         self.kernels.device.all_gather(self.row(gathered, rows.start), self.split(rows), self.hidden)
     }
 
-    /// Exchanges the partial results. Returns the arguments with which the norm kernel sums them for this rank's rows.
-    fn exchange(&self, reduction: &Reduction) -> Result<Norm> {
-        let local_rows = self.local_rows(&reduction.rows);
-        let mut norm = Norm {
-            x: self.row(reduction.partial, local_rows.start),
-            parts: 1,
-            part_stride: 0,
-            residual: self.row(reduction.residual, local_rows.start),
-            residual_out: self.row(reduction.residual_out, local_rows.start),
+    /// Returns the arguments of the norm kernel for this rank's rows of its own partial results.
+    pub(crate) fn local_norm(&self, reduction: &Reduction) -> Norm {
+        let first = self.local_rows(&reduction.rows).start;
+        Norm {
+            residual: self.row_in(reduction.residual_dtype, reduction.residual, first),
+            residual_out: self.row_in(reduction.residual_dtype, reduction.residual_out, first),
             branch_weight: reduction.branch_weight,
             weight: reduction.weight,
-            out: self.row(reduction.out, local_rows.start),
-            hidden: self.hidden,
-            eps: self.eps,
-        };
+            out: self.row(reduction.out, first),
+            ..Norm::new(self.row(reduction.partial, first), self.hidden, self.eps)
+        }
+    }
 
+    /// Exchanges the partial results. Returns the arguments with which the norm kernel sums them for this rank's rows.
+    fn exchange(&self, reduction: &Reduction) -> Result<Norm> {
+        let mut norm = self.local_norm(reduction);
         if self.splits_rows() {
             let partial = self.row(reduction.partial, reduction.rows.start);
             self.kernels.device.exchange(partial, self.received, self.split(&reduction.rows), self.hidden)?;
             norm.x = self.received;
             norm.parts = self.world_size();
-            norm.part_stride = local_rows.len() * self.hidden;
+            norm.part_stride = self.local_rows(&reduction.rows).len() * self.hidden;
         }
         Ok(norm)
     }

@@ -1,11 +1,11 @@
 //! Matrices in the memory of a device that several models use, such as a base and the versions that have an adapter
-//! beside it. A matrix is held once for each device and dtype, and is freed with the last model that uses it.
+//! beside it. A matrix is held once for each device and format, and is freed with the last model that uses it.
 //!
 //! Versions have their own queues, so a matrix is shared only when its copy to the device is complete.
 
 use std::sync::{Arc, OnceLock};
 
-use architecture::{Dtype, ModelShard};
+use architecture::ModelShard;
 use parking_lot::Mutex;
 
 use super::original::{Original, PanelSource};
@@ -14,8 +14,8 @@ use super::{Device, DeviceAddress, Memory};
 use crate::compute::{Compute, Device as DeviceKind};
 use crate::error::Result;
 use crate::footprint::matrix_bytes;
-use crate::weights::DeviceMatrix;
 use crate::weights::shared::{MatrixKey, SharedMatrices};
+use crate::weights::{DeviceMatrix, MatrixFormat};
 
 static MATRICES: SharedMatrices<(DeviceKind, ContentKey), MatrixMemory> = SharedMatrices::new();
 static ORIGINALS: SharedMatrices<ContentKey, Original> = SharedMatrices::new();
@@ -33,7 +33,7 @@ pub(super) struct MatrixMemory {
 /// The identity of the bytes of a matrix, on any device.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct ContentKey {
-    dtype: Dtype,
+    format: MatrixFormat,
     slices: Vec<MatrixKey>,
     rows: usize,
 }
@@ -96,7 +96,7 @@ pub(crate) fn loaded_bytes(shard: &ModelShard, source: WeightSource<'_>, compute
     let mut bytes = 0;
     for matrix in DeviceMatrix::all(shard) {
         if key(&matrix, source, compute)?.is_some_and(|key| MATRICES.is_in_use(&(compute.device, key))) {
-            bytes += matrix_bytes(&matrix, compute.dtype.size());
+            bytes += matrix_bytes(&matrix, compute);
         }
     }
     Ok(bytes)
@@ -107,7 +107,7 @@ fn key(matrix: &DeviceMatrix, source: WeightSource<'_>, compute: &Compute) -> Re
     match source {
         WeightSource::Files { weights, .. } => {
             let slices = matrix.slices.iter().map(|slice| weights.key(slice)).collect::<Result<_>>()?;
-            Ok(Some(ContentKey { dtype: compute.dtype, slices, rows: matrix.rows }))
+            Ok(Some(ContentKey { format: matrix.format(compute), slices, rows: matrix.rows }))
         }
         #[cfg(feature = "trial")]
         WeightSource::Random { .. } => Ok(None),

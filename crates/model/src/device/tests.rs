@@ -137,6 +137,14 @@ fn steps_in_flight_do_not_disturb_each_other() {
     assert_eq!(alone, together);
 }
 
+/// The host has the shared memory of an H200, so these rows are both kept and computed again.
+#[test]
+fn the_kernels_for_int8_have_the_bits_of_the_cpu() {
+    let checks = checks::int8::check_kernels(&HostDevice::new(Dtype::Bf16, Arc::new(Solo))).unwrap();
+    assert_eq!(checks.len(), 28);
+    checks.iter().for_each(|check| assert!(check.holds(), "{check}"));
+}
+
 mod full_depth {
     use super::*;
 

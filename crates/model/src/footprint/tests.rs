@@ -8,7 +8,11 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-fn gemma_27b() -> Config {
+fn full_steps() -> Compute {
+    Compute::new(crate::Device::Cuda(0), None, 8192).unwrap()
+}
+
+pub(crate) fn gemma_27b() -> Config {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/gemma2-v4/config.json");
     let mut config: Value = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
     for (name, size) in [
@@ -30,7 +34,7 @@ fn gemma_27b() -> Config {
 fn weights_are_counted_in_whole_pieces_of_memory() {
     for (ranks, layer) in [(1, 72 + 36 + 648 + 324), (8, 10 + 6 + 82 + 42)] {
         let shard = ModelShard::new(&gemma_27b(), 0, ranks).unwrap();
-        let bytes = weight_bytes(&shard, 2);
+        let bytes = Footprint::for_shard(&shard, &full_steps(), &[]).weights;
         assert_eq!(bytes, (2250 + 46 * layer) * MIB, "{ranks} ranks");
         // the vectors, which `reserve` covers
         let vectors = (shard.parameters() * 2).saturating_sub(bytes);
@@ -50,7 +54,7 @@ fn weights_are_counted_in_whole_pieces_of_memory() {
 #[test]
 fn the_footprint_counts_all_memory_of_a_rank() {
     let plans = 2 * (8192 * (29 * 4 + 8 + 2 * 4608) + 9 * 4);
-    let one_rank = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]).unwrap();
+    let one_rank = Footprint::new(&gemma_27b(), 1, &full_steps(), &[]).unwrap();
     let buffers = (3 * 72 + 128 + 64 + 1152 + 576 + 2 * 4) * MIB;
     assert_eq!(
         one_rank,
@@ -58,7 +62,7 @@ fn the_footprint_counts_all_memory_of_a_rank() {
     );
     assert_eq!(one_rank.total(), (51_930 + 2144 + 256) * MIB + plans);
 
-    let two_ranks = Footprint::new(&gemma_27b(), 2, Dtype::Bf16, 8192, &[]).unwrap();
+    let two_ranks = Footprint::new(&gemma_27b(), 2, &full_steps(), &[]).unwrap();
     let buffers = (3 * 72 + 64 + 32 + 576 + 288 + 2 * 4) * MIB + (8192 + 2) * 4608 * 2;
     assert_eq!(
         two_ranks,
@@ -73,8 +77,8 @@ fn a_language_head_is_counted_with_its_scratch_memory_and_its_labels() {
     language_model.output = Output::Labels;
 
     for (ranks, head) in [(1, 2250), (2, 1126)] {
-        let without = Footprint::new(&gemma_27b(), ranks, Dtype::Bf16, 8192, &[]).unwrap();
-        let with = Footprint::new(&language_model, ranks, Dtype::Bf16, 8192, &[]).unwrap();
+        let without = Footprint::new(&gemma_27b(), ranks, &full_steps(), &[]).unwrap();
+        let with = Footprint::new(&language_model, ranks, &full_steps(), &[]).unwrap();
 
         assert_eq!(with.weights - without.weights, head * MIB);
         assert_eq!(with.buffers - without.buffers, 256 * 2000 * 4 / ranks);
@@ -86,7 +90,7 @@ fn a_language_head_is_counted_with_its_scratch_memory_and_its_labels() {
 #[test]
 fn a_pool_is_counted_with_its_lists_in_the_plans() {
     let bytes = PageBytes::new(&gemma_27b(), 1, &crate::Compute::new(crate::Device::Cuda(0), None, 1).unwrap());
-    let without = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]).unwrap();
+    let without = Footprint::new(&gemma_27b(), 1, &full_steps(), &[]).unwrap();
     let with = without.with_pool(bytes, PoolSize { pages: 1000, states: 0 }, 8192);
 
     assert_eq!(with.total() - without.total(), (1000 * 23 + 2) * MIB);
@@ -96,8 +100,8 @@ fn a_pool_is_counted_with_its_lists_in_the_plans() {
 /// An H100 with 80 GB has 79.1 GiB. A version with an adapter needs everything but the weights of its base.
 #[test]
 fn the_27b_fits_one_gpu_with_two_more_versions_that_have_adapters() {
-    let base = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[]).unwrap();
-    let version = Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, &[AdapterRanks::Uniform(64)]).unwrap();
+    let base = Footprint::new(&gemma_27b(), 1, &full_steps(), &[]).unwrap();
+    let version = Footprint::new(&gemma_27b(), 1, &full_steps(), &[AdapterRanks::Uniform(64)]).unwrap();
     let added = version.total() - version.weights;
 
     assert_eq!(added / MIB, 3421);
@@ -111,8 +115,7 @@ fn adapters_are_counted_with_their_products() {
     let inputs = 5 * 4608 + 4096 + 36_864;
     let outputs = 4096 + 2 * 2048 + 2 * 4608 + 2 * 36_864;
     let weights = 46 * (16 * (inputs + outputs) * 2 + 7 * 256);
-    let footprint =
-        |ranks: &[AdapterRanks]| Footprint::new(&gemma_27b(), 1, Dtype::Bf16, 8192, ranks).unwrap().adapters;
+    let footprint = |ranks: &[AdapterRanks]| Footprint::new(&gemma_27b(), 1, &full_steps(), ranks).unwrap().adapters;
 
     assert_eq!(AdapterRanks::Uniform(16).gpu_bytes(&gemma_27b(), 1, Dtype::Bf16).unwrap(), weights);
     assert_eq!(

@@ -12,11 +12,15 @@ fn golden(name: &str) -> (Config, WeightFiles) {
     (config, vec![folder.join("model.safetensors")].into())
 }
 
+fn on_gpu(step_tokens: usize) -> Compute {
+    Compute::new(crate::Device::Cuda(0), None, step_tokens).unwrap()
+}
+
 #[test]
 fn the_parts_fill_a_step_of_any_size() {
     let (config, files) = golden("gemma2-v4");
     for step_tokens in [1, 2, 3, 17, 128, 384, 385, 700, 20_000] {
-        let check = LoadCheck::new(&config, &files, Dtype::Bf16, step_tokens).unwrap();
+        let check = LoadCheck::new(&config, &files, &on_gpu(step_tokens)).unwrap();
         let sequences: usize = check.parts().iter().map(|part| part.ends.len()).sum();
 
         assert_eq!(check.full_step().tokens.len(), step_tokens);
@@ -31,7 +35,7 @@ fn the_parts_fill_a_step_of_any_size() {
 #[test]
 fn the_conversations_are_in_the_middle_of_the_full_step() {
     let (config, files) = golden("gemma2-v4");
-    let check = LoadCheck::new(&config, &files, Dtype::Bf16, 8192).unwrap();
+    let check = LoadCheck::new(&config, &files, &on_gpu(8192)).unwrap();
     let step = check.full_step();
 
     assert_eq!(check.parts()[0].tokens.len(), 384);
@@ -46,7 +50,7 @@ fn the_cached_conversation_adapts_to_the_pool_and_the_step() {
     let (config, files) = golden("qwen3_5");
     let cached_tokens = |step_tokens, pages, states| {
         let pool = PoolSize { pages, states };
-        let check = LoadCheck::new(&config, &files, Dtype::Bf16, step_tokens).unwrap().cache_check(pool)?;
+        let check = LoadCheck::new(&config, &files, &on_gpu(step_tokens)).unwrap().cache_check(pool)?;
 
         let mut contents = PoolContents::new(pool, true);
         contents.apply(&check.writing, step_tokens).unwrap();
@@ -78,7 +82,7 @@ fn a_wrong_output_of_a_language_head_is_an_error_of_its_own() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/golden/language-model");
     let file = folder.join("config.json");
     let config = Config::parse_for(Output::Labels, &file, &std::fs::read_to_string(&file).unwrap()).unwrap();
-    let check = LoadCheck::new(&config, &vec![folder.join("model.safetensors")].into(), Dtype::Bf16, 700).unwrap();
+    let check = LoadCheck::new(&config, &vec![folder.join("model.safetensors")].into(), &on_gpu(700)).unwrap();
 
     let labels_of_parts: Vec<_> = check.parts().iter().flat_map(|part| part.labels.clone()).collect();
     assert_eq!(labels_of_parts, check.full_step().labels);

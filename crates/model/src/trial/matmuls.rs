@@ -20,6 +20,7 @@ use crate::device::{Device, Matrix, Memory, WeightShape, hash};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
 use crate::numbers::from_bytes;
+use crate::weights::MatrixFormat;
 
 /// The speed of the four large matmuls of a layer when nothing else runs, and the memory bandwidth.
 #[derive(Debug, Clone, serde::Serialize)]
@@ -72,7 +73,7 @@ impl Trial {
 
         let padded_rows = rows.next_multiple_of(MATMUL_ROWS);
         let x = random(device, 2, padded_rows * widest(|matrix| matrix.input))?;
-        let out = device.allocate(padded_rows * widest(|matrix| matrix.output) * device.dtype().size())?;
+        let out = device.allocate(padded_rows * widest(|matrix| matrix.output * matrix.format.product_bytes()))?;
         let multiply = |matrix: Matrix| device.matmul(&matrix, x.address(), rows, out.address());
         let pass = || device.elapsed(|| layers.iter().flat_map(matrices).try_for_each(multiply));
 
@@ -185,7 +186,7 @@ impl<'a> Sweep<'a> {
         let full_step = allocate_product()?;
         let partial_step = allocate_product()?;
 
-        let matrix = Matrix { weight: weight.address(), output, input };
+        let matrix = Matrix::new(weight.address(), shape, MatrixFormat::Float(device.dtype()));
         device.matmul(&matrix, x.address(), max_rows, full_step.address())?;
         Ok(Self { device, matrix, max_rows, _weight: weight, x, full_step, partial_step })
     }

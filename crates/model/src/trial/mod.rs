@@ -22,7 +22,7 @@ use protocol::Partials;
 
 pub use self::matmuls::{MatmulRate, RowTrial, check_products, check_row_counts, try_algorithms};
 use self::timed_device::{HostTimestamps, OperationKind, TimedDevice, TimedOperation, TimedSpan};
-use crate::compute::{Compute, Device};
+use crate::compute::{Arithmetic, Compute, Device};
 #[cfg(feature = "cuda")]
 use crate::device::KernelSet;
 pub use crate::device::algorithm_trial::AlgorithmTrial;
@@ -122,6 +122,10 @@ fn open_without_steps(device: Device, dtype: Dtype) -> Result<Arc<TimedDevice>> 
     Ok(Arc::new(open(&Compute { device, dtype, step_tokens: 0, ..Compute::default() }, Arc::new(Solo))?))
 }
 
+fn int8_without_steps(device: Device) -> Result<Compute> {
+    Compute::new(device, None, 0)?.with_arithmetic(Arithmetic::Int8)
+}
+
 fn unsupported(device: Device) -> Error {
     match device {
         Device::Cuda(_) => Error::without_cuda(),
@@ -172,6 +176,19 @@ pub fn dtypes(device: Device) -> Result<&'static [Dtype]> {
     Ok(open_without_steps(device, Dtype::F32)?.kernel_set().dtypes())
 }
 
+/// Returns true if a device computes in int8.
+///
+/// # Errors
+/// If the device cannot be opened.
+pub fn has_int8(device: Device) -> Result<bool> {
+    match device {
+        #[cfg(feature = "cuda")]
+        Device::Cuda(ordinal) => Ok(Gpu::open(ordinal)?.check_has_int8().is_ok()),
+        Device::HostKernels => Ok(true),
+        _ => Err(unsupported(device)),
+    }
+}
+
 /// Compares every kernel with float64 on random numbers, in all its dtypes. `only` limits this to the kernels whose
 /// names start with one of its entries.
 ///
@@ -181,6 +198,9 @@ pub fn check_kernels(device: Device, only: &[&str]) -> Result<Vec<Check>> {
     let mut results = Vec::new();
     for &dtype in dtypes(device)? {
         results.extend(checks::run(&open_without_steps(device, dtype)?, only)?);
+    }
+    if (only.is_empty() || only.contains(&"int8")) && has_int8(device)? {
+        results.extend(checks::int8::check_kernels(&Arc::new(open(&int8_without_steps(device)?, Arc::new(Solo))?))?);
     }
     Ok(results)
 }
@@ -200,6 +220,10 @@ pub fn check_portable_ptx(device: Device) -> Result<Vec<Check>> {
                     let gpu = CudaDevice::open(ordinal, &compute, Arc::new(Solo))?.with_portable_ptx(kernel_set)?;
                     results.extend(checks::run(&gpu, &[])?);
                 }
+            }
+            if has_int8(device)? {
+                let gpu = CudaDevice::open(ordinal, &int8_without_steps(device)?, Arc::new(Solo))?;
+                results.extend(checks::int8::check_kernels(&gpu.with_portable_ptx(KernelSet::Full)?)?);
             }
             Ok(results)
         }
@@ -339,7 +363,8 @@ impl PreparedDevice {
     /// # Errors
     /// Those of [`Model::load`](crate::Model::load).
     pub fn load(self, files: &[PathBuf]) -> Result<Trial> {
-        let weights = Weights::open(files)?;
+        let shard = ModelShard::new(&self.config, self.device.rank(), self.device.world_size())?;
+        let weights = Weights::open(files)?.with_arithmetic(&shard, self.compute.arithmetic);
         self.load_source((&weights).into())
     }
 
@@ -397,3 +422,5 @@ impl OperationTotal {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod traffic;

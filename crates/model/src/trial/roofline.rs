@@ -8,12 +8,10 @@ use crate::device::Matrix;
 use crate::device::cost::OperationCost;
 
 /// Returns the work of a matmul with `rows` rows.
-pub(super) fn matmul_cost(matrix: &Matrix, rows: usize, element_bytes: usize) -> OperationCost {
-    let [rows, output, input, element_bytes] = [rows, matrix.output, matrix.input, element_bytes].map(|n| n as f64);
-    OperationCost {
-        flops: 2.0 * rows * output * input,
-        bytes: element_bytes * (output * input + rows * (output + input)),
-    }
+pub(super) fn matmul_cost(matrix: &Matrix, rows: usize) -> OperationCost {
+    let Matrix { output, input, format, .. } = *matrix;
+    let bytes = (output + rows) * input * format.operand_bytes() + rows * output * format.product_bytes();
+    OperationCost { flops: (2 * rows * output * input) as f64, bytes: bytes as f64 }
 }
 
 /// Returns the work of attention or of the gated delta rule in each layer. The last layer's attention computes only the

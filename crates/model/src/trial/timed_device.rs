@@ -135,6 +135,10 @@ impl Device for Arc<TimedDevice> {
         self.inner.kernel_set()
     }
 
+    fn max_shared_bytes(&self) -> usize {
+        self.inner.max_shared_bytes()
+    }
+
     fn allocate(&self, bytes: usize) -> Result<Memory> {
         self.inner.allocate(bytes)
     }
@@ -170,7 +174,7 @@ impl Device for Arc<TimedDevice> {
         let describe = || TimedOperation {
             kind: OperationKind::Matmul,
             name: format!("matmul [{}, {}]", matrix.output, matrix.input),
-            work: roofline::matmul_cost(matrix, rows, self.inner.dtype().size()),
+            work: roofline::matmul_cost(matrix, rows),
         };
         self.measure(describe, || self.inner.matmul(matrix, x, rows, out))
     }

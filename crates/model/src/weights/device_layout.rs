@@ -223,6 +223,10 @@ impl PanelReader<'_> {
 // === impl PanelChecksum ===
 
 impl PanelChecksum {
+    pub(super) fn of(panel: &[u8]) -> Self {
+        Self { chunk_bytes: CHUNK_BYTES, chunks: panel.par_chunks(CHUNK_BYTES).map(crc32fast::hash).collect() }
+    }
+
     /// Returns true if a copy of the panel is intact.
     pub(crate) fn matches(&self, panel: &[u8]) -> bool {
         panel.par_chunks(self.chunk_bytes).map(crc32fast::hash).collect::<Vec<_>>() == self.chunks

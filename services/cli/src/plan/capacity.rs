@@ -216,7 +216,8 @@ impl Layout {
     fn new(config: &Config, ranks: usize, request: &PlanRequest) -> model::Result<Self> {
         let PlanRequest { gpu, work, step_tokens, speed, .. } = request;
         let adapters = vec![AdapterRanks::Uniform(request.adapter_rank); request.adapter_count];
-        let memory = Footprint::new(config, ranks, Dtype::Bf16, *step_tokens, &adapters)?.total() as f64 / GIB;
+        let compute = Compute::new(Device::Cuda(0), None, *step_tokens)?;
+        let memory = Footprint::new(config, ranks, &compute, &adapters)?.total() as f64 / GIB;
 
         // Throughput and load are in tokens per second.
         let tokens = work.tokens() as f64;
@@ -260,7 +261,8 @@ impl Layout {
             return Ok(Self { lacks, ..self });
         }
 
-        let bytes = Footprint::new(other, ranks, Dtype::Bf16, request.step_tokens, &[])?.total();
+        let compute = Compute::new(Device::Cuda(0), None, request.step_tokens)?;
+        let bytes = Footprint::new(other, ranks, &compute, &[])?.total();
         let memory = self.memory + bytes as f64 / GIB;
         Ok(Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self })
     }

@@ -106,8 +106,9 @@ impl MemoryDemand {
 
     fn on_gpu(options: &RanksOptions, rank: usize, compute: &Compute, ordinal: usize) -> Result<Self, model::Error> {
         let RanksOptions { config, weights, world_size, .. } = options;
-        let adapters = weights.unmerged().map(AdapterRanks::read).collect::<Result<Vec<_>, _>>()?;
-        let footprint = Footprint::new(config, *world_size, compute.dtype, compute.step_tokens, &adapters)?;
+        let adapters =
+            weights.beside_base(compute.arithmetic).map(AdapterRanks::read).collect::<Result<Vec<_>, _>>()?;
+        let footprint = Footprint::new(config, *world_size, compute, &adapters)?;
         Ok(Self {
             place: MemoryPlace::Gpu(ordinal),
             ranks: 1,

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use checkpoint::{FileChecksum, Phase};
-use model::{Config, Dtype, LoadCheck, WeightFiles};
+use model::{Arithmetic, Compute, Config, Dtype, LoadCheck, WeightFiles};
 use parking_lot::Mutex;
 use rayon::ThreadPoolBuilder;
 
@@ -18,6 +18,7 @@ struct CheckKey {
     weights: WeightFiles,
     checksums: Vec<FileChecksum>,
     dtype: Dtype,
+    arithmetic: Arithmetic,
     step_tokens: usize,
 }
 
@@ -37,6 +38,7 @@ pub(super) fn get_or_compute(options: &WorkerOptions) -> Result<Option<Arc<LoadC
         weights: ranks.weights.clone(),
         checksums: options.files.checksums.clone(),
         dtype: compute.dtype,
+        arithmetic: compute.arithmetic,
         step_tokens: options.step_tokens,
     };
     let mut checks = CHECKS.lock();
@@ -49,7 +51,8 @@ pub(super) fn get_or_compute(options: &WorkerOptions) -> Result<Option<Arc<LoadC
     let pool = pool.map_err(|error| Error::Threads { rank: 0, problem: error.to_string() })?;
     let _phase = Phase::start("computing the CPU's side of the check at load".to_owned(), false);
     let started = Instant::now();
-    let check = Arc::new(pool.install(|| LoadCheck::new(&key.config, &key.weights, key.dtype, key.step_tokens))?);
+    let compute = Compute { step_tokens: key.step_tokens, ..*compute };
+    let check = Arc::new(pool.install(|| LoadCheck::new(&key.config, &key.weights, &compute))?);
     tracing::info!("the CPU has computed its side of the check at load in {:.1?}", started.elapsed());
 
     checks.push((key, Arc::downgrade(&check)));

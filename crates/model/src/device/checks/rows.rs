@@ -3,9 +3,10 @@
 
 use super::{KernelComparison, TestDevice, rms_norm};
 use crate::device::kernels::{Embed, Gated, Gather, Norm, Rope, RopeTable};
-use crate::device::{DeviceAddress, Matrix, hash};
+use crate::device::{DeviceAddress, Matrix, WeightShape, hash};
 use crate::error::Result;
 use crate::footprint::{CHECKSUM_BYTES, MATMUL_ROWS};
+use crate::weights::MatrixFormat;
 
 /// The parameters of a check of the norm.
 #[derive(Clone, Copy)]
@@ -102,19 +103,7 @@ impl TestDevice<'_> {
 
         self.kernels().gated(&Gated { gate_up: gate_up.address(), out: out.address(), width, gelu }, rows)?;
 
-        let activation = |x: f64| {
-            if gelu {
-                0.5 * x * (1.0 + ((2.0 / std::f64::consts::PI).sqrt() * (x + 0.044715 * x.powi(3))).tanh())
-            } else {
-                x / (1.0 + (-x).exp())
-            }
-        };
-        let mut reference = Vec::new();
-        for row in gate_up.values.chunks_exact(2 * width) {
-            let (gates, ups) = row.split_at(width);
-            reference.extend(gates.iter().zip(ups).map(|(&gate, up)| activation(gate) * up));
-        }
-        self.compare(name, &out, reference)
+        self.compare(name, &out, gated_reference(&gate_up.values, width, gelu))
     }
 
     pub(super) fn check_matmul(&self, rows: usize, output: usize, input: usize) -> Result<Vec<KernelComparison>> {
@@ -123,7 +112,8 @@ impl TestDevice<'_> {
         let x = self.random(5, padded_rows * input, 1.0)?;
         let out = self.allocate(padded_rows * output)?;
 
-        let matrix = Matrix { weight: weight.address(), output, input };
+        let matrix =
+            Matrix::new(weight.address(), WeightShape { output, input }, MatrixFormat::Float(self.device.dtype()));
         self.device.matmul(&matrix, x.address(), rows, out.address())?;
 
         let mut reference = Vec::new();
@@ -251,4 +241,21 @@ fn rotate(head: &mut [f64], position: u32, frequencies: &[f32]) {
         head[i] = first * cosine - second * sine;
         head[half + i] = second * cosine + first * sine;
     }
+}
+
+/// Returns activation(gate) * up for rows of gate and up side by side.
+pub(super) fn gated_reference(gate_up: &[f64], width: usize, gelu: bool) -> Vec<f64> {
+    let activation = |x: f64| {
+        if gelu {
+            0.5 * x * (1.0 + ((2.0 / std::f64::consts::PI).sqrt() * (x + 0.044715 * x.powi(3))).tanh())
+        } else {
+            x / (1.0 + (-x).exp())
+        }
+    };
+    let mut reference = Vec::new();
+    for row in gate_up.chunks_exact(2 * width) {
+        let (gates, ups) = row.split_at(width);
+        reference.extend(gates.iter().zip(ups).map(|(&gate, up)| activation(gate) * up));
+    }
+    reference
 }

@@ -1,5 +1,5 @@
 //! Bindings for cuBLASLt, which is loaded at run time. Computes rows times transposed weights, both contiguous, with
-//! sums in f32.
+//! sums in f32, or in int32 for int8.
 
 mod version;
 
@@ -16,6 +16,7 @@ use self::version::{CublasVersion, MIN_VERSION, usable_majors};
 use super::start::{driver_version, installation_advice};
 use crate::device::DeviceAddress;
 use crate::error::{Error, Result};
+use crate::weights::MatrixFormat;
 
 /// Number of algorithms that are requested at a time.
 const MAX_SUGGESTIONS: usize = 16;
@@ -28,9 +29,12 @@ const MIN_ALIGNMENT: u32 = 16;
 const SUCCESS: c_int = 0;
 const TRANSPOSED: i32 = 1;
 const COMPUTE_32F: c_int = 68;
+const COMPUTE_32I: c_int = 72;
 const R_32F: c_int = 0;
 const R_16F: c_int = 2;
 const R_16BF: c_int = 14;
+const R_8I: c_int = 3;
+const R_32I: c_int = 10;
 const DESC_TRANSA: c_int = 3;
 const DESC_SM_COUNT_TARGET: c_int = 15;
 const PREF_MAX_WORKSPACE_BYTES: c_int = 1;
@@ -110,7 +114,7 @@ unsafe impl Sync for CublasLt {}
 /// The shape of a matmul: [rows, input] times the transpose of [output, input].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MatmulShape {
-    pub(super) dtype: Dtype,
+    pub(super) format: MatrixFormat,
     pub(super) output: usize,
     pub(super) input: usize,
     pub(super) rows: usize,
@@ -284,9 +288,9 @@ impl CublasLt {
     ) -> Result<()> {
         let descriptors = MatmulDescriptors::new(self.library, shape)?;
 
-        // out = alpha * product + beta * out
-        let alpha = 1.0f32;
-        let beta = 0.0f32;
+        // out = alpha * product + beta * out, with factors in the type of the sums
+        let alpha = if shape.format == MatrixFormat::Int8 { 1 } else { 1.0f32.to_bits() };
+        let beta = 0u32;
         let pointer = |address: DeviceAddress| address.0 as *mut c_void;
         // SAFETY: guaranteed by the caller. The descriptors live until the call returns.
         let status = unsafe {
@@ -334,18 +338,19 @@ struct MatmulDescriptors {
 
 impl MatmulDescriptors {
     fn new(library: &'static CublasLtLibrary, shape: &MatmulShape) -> Result<Self> {
-        let MatmulShape { dtype, output, input, rows, multiprocessors } = *shape;
-        let data_type = match dtype {
-            Dtype::F32 => R_32F,
-            Dtype::F16 => R_16F,
-            Dtype::Bf16 => R_16BF,
+        let MatmulShape { format, output, input, rows, multiprocessors } = *shape;
+        let [operand_type, product_type, compute_type, scale_type] = match format {
+            MatrixFormat::Float(Dtype::F32) => [R_32F, R_32F, COMPUTE_32F, R_32F],
+            MatrixFormat::Float(Dtype::F16) => [R_16F, R_16F, COMPUTE_32F, R_32F],
+            MatrixFormat::Float(Dtype::Bf16) => [R_16BF, R_16BF, COMPUTE_32F, R_32F],
+            MatrixFormat::Int8 => [R_8I, R_32I, COMPUTE_32I, R_32I],
         };
 
         let mut descriptors =
             Self { library, operation: null_mut(), weight: null_mut(), x: null_mut(), out: null_mut() };
         // SAFETY: the pointers are valid for writing the handles, here and below.
         check_status("cannot describe a matmul", unsafe {
-            (library.desc_create)(&raw mut descriptors.operation, COMPUTE_32F, R_32F)
+            (library.desc_create)(&raw mut descriptors.operation, compute_type, scale_type)
         })?;
 
         let set = |attribute, value: i32| {
@@ -360,11 +365,11 @@ impl MatmulDescriptors {
         }
 
         let layouts = [
-            (&mut descriptors.weight, input, output),
-            (&mut descriptors.x, input, rows),
-            (&mut descriptors.out, output, rows),
+            (&mut descriptors.weight, operand_type, input, output),
+            (&mut descriptors.x, operand_type, input, rows),
+            (&mut descriptors.out, product_type, output, rows),
         ];
-        for (layout, rows, columns) in layouts {
+        for (layout, data_type, rows, columns) in layouts {
             let handle = &raw mut *layout;
             let leading_dimension = rows as i64;
             // SAFETY: as above.

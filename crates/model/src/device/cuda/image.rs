@@ -18,6 +18,9 @@ static FAT_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.fatb
 static PORTABLE_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.compute_80.ptx"));
 /// The same for Turing.
 static TURING_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/device.compute_75.ptx"));
+/// The kernels for int8 in both forms.
+static INT8_FAT_BINARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/int8.fatbin"));
+static INT8_PTX: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/int8.compute_80.ptx"));
 /// The version of the nvcc that has compiled the kernels.
 const NVCC_VERSION: CudaVersion = include!(concat!(env!("OUT_DIR"), "/nvcc_version.rs"));
 /// The architectures with machine code, such as "sm_80, sm_90".
@@ -57,8 +60,17 @@ impl KernelImage {
             KernelSet::Turing => TURING_PTX,
             KernelSet::Full => PORTABLE_PTX,
         };
+        self.load_either(context, ptx, FAT_BINARY)
+    }
+
+    /// Loads the kernels for int8 on a GPU.
+    pub(super) fn load_int8(self, context: &Arc<CudaContext>) -> Result<CudaModule> {
+        self.load_either(context, INT8_PTX, INT8_FAT_BINARY)
+    }
+
+    fn load_either(self, context: &Arc<CudaContext>, ptx: &[u8], fat_binary: &[u8]) -> Result<CudaModule> {
         // an allocation is aligned, unlike a static slice, and PTX must end with a zero byte
-        let image = [if self.is_portable_ptx { ptx } else { FAT_BINARY }, &[0]].concat();
+        let image = [if self.is_portable_ptx { ptx } else { fat_binary }, &[0]].concat();
         // SAFETY: the build script creates complete images
         unsafe { context.load_module(&image) }.map_err(|error| self.load_error(error))
     }

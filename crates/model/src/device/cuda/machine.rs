@@ -7,7 +7,7 @@ use collective::Solo;
 use super::image::KernelImage;
 use super::start::{count_gpus, driver_version};
 use super::{CudaDevice, Gpu, compute_capability, cublaslt, nccl_check, nccl_version};
-use crate::compute::{Compute, Device};
+use crate::compute::{Arithmetic, Compute, Device};
 use crate::cuda_machine::{CudaMachine, DriverDescription, GpuReport};
 use crate::device::checks::{self, Check};
 use crate::error::{Error, Result};
@@ -56,6 +56,21 @@ fn known_fault(gpu: &Gpu) -> Result<Option<String>> {
     Ok(cublaslt::installed_version()?.known_fault(major))
 }
 
+/// Returns the reason why int8 fails on a GPU that should have it. Other dtypes do not depend on it.
+fn int8_fault(gpu: &Gpu, ordinal: usize) -> Option<String> {
+    gpu.check_has_int8().ok()?;
+    let run = || {
+        let compute = Compute::new(Device::Cuda(ordinal), None, 0)?.with_arithmetic(Arithmetic::Int8)?;
+        checks::int8::check_kernels(&CudaDevice::open(ordinal, &compute, Arc::new(Solo))?)
+    };
+
+    let problem = match run() {
+        Ok(checks) => checks.iter().find(|check| !check.holds())?.to_string(),
+        Err(error) => error.to_string(),
+    };
+    Some(format!("--dtype int8 does not work on this GPU: {problem}"))
+}
+
 // === impl LocalMachine ===
 
 impl LocalMachine {
@@ -98,7 +113,7 @@ impl CudaMachine for LocalMachine {
         Ok(GpuReport {
             name: gpu.name()?,
             free_bytes,
-            warning: known_fault(&gpu)?,
+            warnings: known_fault(&gpu)?.into_iter().chain(int8_fault(&gpu, ordinal)).collect(),
             checks: results.len(),
             largest_error: held.iter().map(fraction_of_limit).fold(0.0, f64::max),
             failures: failed.into_iter().map(Check::to_string).collect(),

@@ -14,6 +14,8 @@
 //!
 //! If varying bits are allowed, results that are close count as the same. If no algorithm accepts all sizes then, the
 //! library suggests one for each.
+//!
+//! Sums in int8 are exact, so they need no trial, and the library suggests an algorithm for each size.
 
 #[cfg(feature = "trial")]
 mod algorithms;
@@ -34,12 +36,14 @@ use crate::compute::Compute;
 use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::{Error, Result};
 use crate::footprint::MATMUL_ROWS;
+use crate::weights::MatrixFormat;
 
 /// cuBLASLt on one GPU, for the stream of one rank.
 pub(super) struct Matmuls {
     library: CublasLt,
     workspace: Memory,
     dtype: Dtype,
+    format: MatrixFormat,
     /// Maximum number of rows of a step, padded to whole tiles.
     step_rows: usize,
     /// Maximum number of rows in the trial of algorithms.
@@ -57,7 +61,7 @@ pub(super) struct ChoiceCache(Mutex<HashMap<ChoiceKey, Choice>>);
 /// Everything that the selection of algorithms depends on.
 #[derive(PartialEq, Eq, Hash)]
 struct ChoiceKey {
-    dtype: Dtype,
+    format: MatrixFormat,
     shape: WeightShape,
     max_rows: usize,
     multiprocessors_beside_nccl: Option<usize>,
@@ -139,7 +143,8 @@ impl Matmuls {
             library: CublasLt::new(gpu.context.ordinal())?,
             workspace: gpu.allocate(WORKSPACE_BYTES)?,
             dtype,
-            step_rows: step_tokens.next_multiple_of(MATMUL_ROWS),
+            format: MatrixFormat::of_projections(compute),
+            step_rows: (compute.step_rows() + compute.max_second_rows()).next_multiple_of(MATMUL_ROWS),
             max_rows: step_tokens.max(MIN_TRIAL_ROWS).next_multiple_of(MATMUL_ROWS),
             multiprocessors_beside_nccl: nccl_multiprocessors
                 .map(|count| other_multiprocessors(gpu, count))
@@ -193,7 +198,7 @@ impl Matmuls {
 
     fn choice_key(&self, shape: WeightShape) -> ChoiceKey {
         ChoiceKey {
-            dtype: self.dtype,
+            format: self.format,
             shape,
             max_rows: self.max_rows,
             multiprocessors_beside_nccl: self.multiprocessors_beside_nccl,
@@ -202,6 +207,18 @@ impl Matmuls {
     }
 
     fn choose(&self, device: &CudaDevice, shape: WeightShape) -> Result<Choice> {
+        if self.format == MatrixFormat::Int8 {
+            let any = Algorithm::BySize;
+            let beside_nccl = self.multiprocessors_beside_nccl.map(|_| any);
+            return Ok(Choice {
+                reference: any,
+                small: [any; SMALL_STEPS.len()],
+                beside_nccl,
+                bits: 0,
+                preloaded_rows: 0,
+            });
+        }
+
         let tester = AlgorithmTester::new(self, device, shape)?;
         let reference = self.find_reference(&tester, shape)?;
         let bits = tester.bits()?;
@@ -339,14 +356,14 @@ impl Matmuls {
     fn matmul_shape(&self, shape: WeightShape, rows: usize) -> MatmulShape {
         let WeightShape { output, input } = shape;
         let rows = rows.next_multiple_of(MATMUL_ROWS);
-        MatmulShape { dtype: self.dtype, output, input, rows, multiprocessors: None }
+        MatmulShape { format: self.format, output, input, rows, multiprocessors: None }
     }
 
     /// Enqueues a matmul with this algorithm.
     fn run(&self, device: &CudaDevice, operands: Operands, algorithm: &Algorithm) -> Result<()> {
         device.gpu().bind()?;
 
-        let Operands { matrix: Matrix { weight, output, input }, x, rows, out, is_beside_nccl } = operands;
+        let Operands { matrix: Matrix { weight, output, input, .. }, x, rows, out, is_beside_nccl } = operands;
         let multiprocessors = self.multiprocessors_beside_nccl.filter(|_| is_beside_nccl);
         let shape = MatmulShape { multiprocessors, ..self.matmul_shape(WeightShape { output, input }, rows) };
         let algorithm = match algorithm {

@@ -10,6 +10,7 @@
 mod collective_stream;
 mod cublaslt;
 mod image;
+mod int8;
 pub(crate) mod machine;
 mod matmul;
 pub(crate) mod nccl_check;
@@ -32,10 +33,12 @@ use parking_lot::Mutex;
 
 use self::collective_stream::CollectiveStream;
 use self::image::KernelImage;
+use self::int8::Int8Module;
 use self::matmul::{ChoiceCache, Matmuls, Operands};
 use self::slot::CudaSlot;
 use self::staging::Staging;
 use self::start::{FREE_MEMORY_ADVICE, start_failed};
+use super::kernels::int8::INT8_KERNELS;
 use super::{
     Device, DeviceAddress, Enqueue, FillBuffer, KernelSet, Launch, Matrix, Memory, MemoryReader, Slot, SlotSizes,
     WeightShape, checks, kernel_version, kernels,
@@ -69,6 +72,8 @@ pub(crate) struct CudaDevice {
     /// The stream through which other GPUs copy weights.
     reader_stream: Arc<CudaStream>,
     module: Module,
+    /// None in other dtypes.
+    int8: Option<Int8Module>,
     gpu: Gpu,
 }
 
@@ -262,6 +267,9 @@ impl CudaDevice {
     pub(crate) fn open(ordinal: usize, compute: &Compute, collective: Arc<dyn Collective>) -> Result<Self> {
         let gpu = Gpu::open(ordinal)?;
         let dtype = compute.dtype;
+        if compute.has_int8_on_device() {
+            gpu.check_has_int8()?;
+        }
         if !gpu.kernel_set.dtypes().contains(&dtype) {
             let name = gpu.name()?;
             return Err(Error::Device(format!("GPU {ordinal} ({name}) has no {dtype}: choose --dtype f16 or f32")));
@@ -277,7 +285,9 @@ impl CudaDevice {
         };
 
         let _turn = gpu.context.take_turn();
-        let module = Module::load(&gpu, KernelImage::for_driver()?, dtype)?;
+        let image = KernelImage::for_driver()?;
+        let module = Module::load(&gpu, image, dtype)?;
+        let int8 = compute.has_int8_on_device().then(|| Int8Module::load(&gpu, image)).transpose()?;
         let reserved = compute.gpu.nccl_multiprocessors;
         let nccl_multiprocessors = (reserved > 0 && collective_stream.is_some()).then_some(reserved);
         let matmuls = Matmuls::new(&gpu, compute, nccl_multiprocessors)?;
@@ -291,6 +301,7 @@ impl CudaDevice {
             staging: Mutex::new(None),
             reader_stream: Arc::new(gpu.context.new_stream(0).map_err(failed("cannot create a stream"))?),
             module,
+            int8,
             gpu,
         })
     }
@@ -321,7 +332,7 @@ impl CudaDevice {
     pub(crate) fn numerics(&self, shapes: &[WeightShape], world_size: usize) -> Result<String> {
         let algorithms = self.matmuls.fingerprint(self, shapes)?;
         let name = self.gpu.name()?;
-        let dtype = self.dtype;
+        let dtype = if self.int8.is_some() { "int8".to_owned() } else { self.dtype.to_string() };
         let library = cublaslt::installed_version()?.number();
         let kernels = kernel_version(world_size);
         let compiler = KernelImage::for_driver()?.numerics_suffix();
@@ -335,6 +346,9 @@ impl CudaDevice {
     pub(crate) fn with_portable_ptx(mut self, kernel_set: KernelSet) -> Result<Self> {
         self.gpu.kernel_set = kernel_set;
         self.module = Module::load(&self.gpu, KernelImage::portable_ptx()?, self.dtype)?;
+        if self.int8.is_some() {
+            self.int8 = Some(Int8Module::load(&self.gpu, KernelImage::portable_ptx()?)?);
+        }
         Ok(self)
     }
 
@@ -383,6 +397,10 @@ impl Device for CudaDevice {
         self.gpu.kernel_set
     }
 
+    fn max_shared_bytes(&self) -> usize {
+        self.int8.as_ref().map_or(DEFAULT_SHARED_BYTES, |int8| int8.max_shared_bytes)
+    }
+
     fn allocate(&self, bytes: usize) -> Result<Memory> {
         self.gpu.allocate(bytes)
     }
@@ -428,7 +446,10 @@ impl Device for CudaDevice {
     }
 
     fn launch(&self, launch: &Launch<'_>) -> Result<()> {
-        let function = self.module.function(launch)?;
+        let function = match &self.int8 {
+            Some(int8) if INT8_KERNELS.contains(&launch.kernel) => int8.module.function(launch)?,
+            _ => self.module.function(launch)?,
+        };
         let to_u32 = |size: usize| u32::try_from(size).unwrap_or(u32::MAX);
         let config = LaunchConfig {
             grid: launch.grid.map(to_u32),
@@ -450,7 +471,8 @@ impl Device for CudaDevice {
 
     fn prepare_matmuls(&self, shapes: &[WeightShape]) -> Result<()> {
         self.matmuls.fingerprint(self, shapes)?;
-        if self.world_size() > 1 {
+        // int8 has no trial that would find a size without an algorithm
+        if self.world_size() > 1 || self.int8.is_some() {
             shapes.iter().try_for_each(|&shape| self.matmuls.preload(self, shape))?;
         }
         Ok(())
@@ -499,12 +521,15 @@ impl Device for CudaDevice {
 // === impl Module ===
 
 impl Module {
-    /// Loads all kernels for `dtype` at once. Loading a kernel later would wait for all running kernels, which may be
-    /// waiting for another rank.
     fn load(gpu: &Gpu, image: KernelImage, dtype: Dtype) -> Result<Self> {
-        let module = image.load(&gpu.context, gpu.kernel_set)?;
+        Self::new(image.load(&gpu.context, gpu.kernel_set)?, &kernels::names(gpu.kernel_set, dtype))
+    }
+
+    /// Loads all these kernels at once. Loading a kernel later would wait for all running kernels, which may be waiting
+    /// for another rank.
+    fn new(module: CudaModule, names: &[impl AsRef<str>]) -> Result<Self> {
         let loaded = Self { module: Arc::new(module), functions: Mutex::default() };
-        kernels::names(gpu.kernel_set, dtype).iter().try_for_each(|name| loaded.find(name).map(drop))?;
+        names.iter().try_for_each(|name| loaded.find(name.as_ref()).map(drop))?;
         Ok(loaded)
     }
 

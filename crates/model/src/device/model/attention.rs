@@ -9,7 +9,7 @@ use super::DeviceModel;
 use super::projections::Projection;
 use crate::compute::AttentionKernel;
 use crate::device::kernels::{Attention, CacheRows, GateHeads, QueryTiles, Rope};
-use crate::device::layers::{AttentionParameters, DeviceLayer, HeadParameters};
+use crate::device::layers::{AttentionParameters, DeviceLayer, DeviceMixer, HeadParameters};
 use crate::device::plan::{DeviceStep, Part};
 use crate::device::{DeviceAddress, MatrixView};
 use crate::error::Result;
@@ -33,16 +33,17 @@ struct Projections {
 }
 
 impl DeviceModel {
-    /// Computes attention for a part of the rows. The keys of earlier rows must have been computed.
+    /// Computes attention for a part of the rows, whose input projection begins with `queries`. The keys of earlier rows
+    /// must have been computed.
     pub(super) fn attend(
         &self,
         layer: &DeviceLayer,
-        attention: &AttentionParameters,
+        queries: MatrixView,
         part: &Part,
         step: &DeviceStep<'_>,
     ) -> Result<()> {
+        let DeviceMixer::Attention(attention) = &layer.mixer else { return Ok(()) };
         let rows = &part.rows;
-        let queries = self.project_input(layer, self.shard.query_width, &step.part_rows(part))?;
         let keys = queries.skip_columns(self.shard.query_width);
 
         let rope_rows = RopeRows { tables: self.buffers.rope_tables, rope: attention.rope, rows: rows.clone() };
@@ -71,8 +72,7 @@ impl DeviceModel {
     ) -> Result<()> {
         let buffers = &self.buffers;
         let plan = step.plan;
-        let (query_weights, key_value_weights) =
-            layer.split_queries(self.shard.query_width, self.device.dtype().size());
+        let (query_weights, key_value_weights) = layer.queries_keys_values.split_at(self.shard.query_width);
 
         let projection = Projection { matrix: key_value_weights, updates: &[layer.updates.keys_values] };
         let keys = self.project(&projection, &step.all_rows(), buffers.normed, buffers.projected)?;
@@ -155,7 +155,7 @@ impl DeviceModel {
             cached_values: cached_keys.skip_columns(shard.key_width).address,
             cached_stride: cached_keys.stride,
         };
-        match self.attention_kernel {
+        match self.compute.gpu.attention {
             AttentionKernel::Fast => self.kernels().attention(&arguments, tiles.count, tiles.max_rows, shard.heads),
             AttentionKernel::Plain => self.kernels().attention_plain(&arguments, tiles.count, shard.heads),
         }

@@ -56,7 +56,7 @@ impl DeviceModel {
             visits: step.lists.visits,
             walks: step.lists.walks,
             states: buffers.delta_states,
-            slots: state_slots(self.step_tokens),
+            slots: state_slots(self.compute.step_rows()),
             cached_states: pool.states,
             key_heads,
             key_dim,

@@ -21,7 +21,11 @@ impl DeviceModel {
         }
 
         // the normed rows are not needed any more, so the two buffers swap their roles
-        let stream = ResidualStream { residual: self.buffers.normed, normed: self.buffers.residual };
+        let stream = ResidualStream {
+            residual: self.buffers.normed,
+            residual_dtype: self.device.dtype(),
+            normed: self.buffers.residual,
+        };
         self.pool_residual(step, stream.residual)?;
 
         let rows = 0..step.plan.pooled_rows;
@@ -56,8 +60,8 @@ impl DeviceModel {
         self.kernels().gather(&gather, step.plan.pooled_rows)
     }
 
-    /// Gathers the pooled rows of the residual stream in `to`. If its rows are split over the ranks, each rank
-    /// contributes its own rows and zeros for the others, so the sum is exact.
+    /// Gathers the pooled rows of the residual stream in `to`, in the device's dtype. If its rows are split over the
+    /// ranks, each rank contributes its own rows and zeros for the others, so the sum is exact.
     fn pool_residual(&self, step: &DeviceStep<'_>, to: DeviceAddress) -> Result<()> {
         let reducer = self.reducer();
         let hidden = self.shard.config.hidden;
@@ -76,7 +80,11 @@ impl DeviceModel {
                 // the first part writes the zeros, and later parts keep the rows of earlier ones
                 leave: index > 0,
             };
-            self.kernels().gather(&gather, step.plan.pooled_rows)?;
+            if self.compute.has_int8_on_device() {
+                self.kernels().gather_from_f32(&gather, step.plan.pooled_rows)?;
+            } else {
+                self.kernels().gather(&gather, step.plan.pooled_rows)?;
+            }
         }
         if !reducer.splits_rows() {
             return Ok(());
@@ -87,6 +95,7 @@ impl DeviceModel {
             partial: gathered,
             residual: DeviceAddress::NONE,
             residual_out: to,
+            residual_dtype: self.device.dtype(),
             branch_weight: DeviceAddress::NONE,
             weight: DeviceAddress::NONE,
             out: DeviceAddress::NONE,

@@ -5,10 +5,12 @@ use architecture::Activation;
 use super::DeviceModel;
 use crate::device::adapters::Updates;
 use crate::device::kernels::Gated;
+use crate::device::kernels::int8::{Int8Buffers, Int8Kernels, Int8Operand, Terms};
 use crate::device::layers::DeviceLayer;
 use crate::device::plan::ProjectedRows;
 use crate::device::{DeviceAddress, Matrix, MatrixView};
 use crate::error::Result;
+use crate::weights::MatrixFormat;
 
 /// A matrix, and the updates of its product by adapters.
 pub(super) struct Projection<'a> {
@@ -30,7 +32,14 @@ impl DeviceModel {
         let projected = self.view(out, matrix.output);
         let first_input = self.view(input, matrix.input).row(rows.range.start);
         let first_output = projected.row(rows.range.start);
-        self.device.matmul(matrix, first_input, rows.range.len(), first_output)?;
+        if matrix.format == MatrixFormat::Int8 {
+            let kernels = self.int8_kernels(rows);
+            kernels.convert(Int8Operand::bf16(first_input, matrix.input), self.int8_buffers().input_of(matrix))?;
+            let sums = kernels.multiply(matrix, self.int8_buffers())?;
+            kernels.convert(sums, Int8Operand::bf16(first_output, matrix.output))?;
+        } else {
+            self.device.matmul(matrix, first_input, rows.range.len(), first_output)?;
+        }
 
         for updates in projection.updates {
             updates.apply(self.kernels(), rows.adapter_tiles, input, projected)?;
@@ -67,11 +76,26 @@ impl DeviceModel {
         let width = self.shard.intermediate;
         let first = rows.range.start;
         let out = self.view(buffers.activated, width).row(first);
-        let gated = Gated { gate_up: gate_up.row(first), out, width, gelu: self.has_gelu() };
-        self.kernels().gated(&gated, rows.range.len())?;
+        let gate_up = gate_up.row(first);
+        if layer.gate_up.format == MatrixFormat::Int8 {
+            // this kernel has the bits of the fused route
+            let kernels = self.int8_kernels(rows);
+            kernels.gated(Int8Operand::bf16(gate_up, 2 * width), Int8Operand::bf16(out, width), self.has_gelu())?;
+        } else {
+            self.kernels().gated(&Gated { gate_up, out, width, gelu: self.has_gelu() }, rows.range.len())?;
+        }
 
         let down = Projection { matrix: layer.down, updates: &[layer.updates.down] };
         self.project(&down, rows, buffers.activated, buffers.partial).map(drop)
+    }
+
+    pub(super) fn int8_kernels(&self, rows: &ProjectedRows) -> Int8Kernels<'_> {
+        let terms = Terms { one_term_rows: rows.range.len() - rows.second_rows, two_term_rows: rows.second_rows };
+        Int8Kernels { kernels: self.kernels(), terms }
+    }
+
+    pub(super) fn int8_buffers(&self) -> Int8Buffers {
+        Int8Buffers { rounded: self.buffers.rounded, row_scales: self.buffers.row_scales, sums: self.buffers.sums }
     }
 
     pub(super) fn has_gelu(&self) -> bool {

@@ -30,11 +30,10 @@ impl Matmuls {
     fn run_new_sizes(&self, device: &CudaDevice, shape: WeightShape, choice: &Choice) -> Result<()> {
         // the results are not used, so the inputs need no values
         let WeightShape { output, input } = shape;
-        let allocate = |count: usize| device.allocate(count * self.dtype.size());
-        let weight = allocate(output * input)?;
-        let x = allocate(self.step_rows * input)?;
-        let out = allocate(self.step_rows * output)?;
-        let matrix = Matrix { weight: weight.address(), output, input };
+        let weight = device.allocate(output * input * self.format.operand_bytes())?;
+        let x = device.allocate(self.step_rows * input * self.format.operand_bytes())?;
+        let out = device.allocate(self.step_rows * output * self.format.product_bytes())?;
+        let matrix = Matrix::new(weight.address(), shape, self.format);
 
         let modes: &[bool] = if choice.beside_nccl.is_some() { &[false, true] } else { &[false] };
         for rows in (choice.preloaded_rows + MATMUL_ROWS..=self.step_rows).step_by(MATMUL_ROWS) {

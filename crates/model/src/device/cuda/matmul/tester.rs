@@ -52,7 +52,7 @@ impl<'a> AlgorithmTester<'a> {
         let weight = random(1, output * input)?;
         let x = random(2, rows * input)?;
         let allocate_product = || device.allocate(rows * output * element_bytes);
-        let matrix = Matrix { weight: weight.address(), output, input };
+        let matrix = Matrix::new(weight.address(), shape, matmuls.format);
         Ok(Self {
             matmuls,
             device,

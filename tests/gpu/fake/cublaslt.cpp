@@ -29,7 +29,9 @@ namespace {
 enum Status { SUCCESS = 0, NOT_INITIALIZED = 1, INVALID_VALUE = 7, EXECUTION_FAILED = 13, NOT_SUPPORTED = 15 };
 
 // library_types.h: cudaDataType
-enum Type { R_32F = 0, R_16F = 2, R_16BF = 14 };
+enum Type { R_32F = 0, R_16F = 2, R_8I = 3, R_32I = 10, R_16BF = 14 };
+
+size_t size_of(int type) { return type == R_8I ? 1 : type == R_32F || type == R_32I ? 4 : 2; }
 
 struct Handle {
     int device = fake::device();
@@ -116,17 +118,22 @@ int refuse(const char* function, int status, const std::string& why) {
 // D [n, m] = B [n, k] times the transpose of A [m, k], all without gaps. The library uses column-major order.
 struct Problem {
     uint64_t m, n, k;
-    int type;
+    int type, out_type;
 };
 
+// int8 has the rules of the manual of cuBLAS 13 for cublasLtMatmul, "IMMA kernels" with the regular order of data: only A
+// is transposed, the sums and their scales are int32, and m, k and the leading dimensions are multiples of 4.
 bool understand(const void* of, const void* a_layout, const void* b_layout, const void* d_layout, Problem& problem) {
     const auto operation = operations().find(of);
     const auto a = layouts().find(a_layout), b = layouts().find(b_layout), d = layouts().find(d_layout);
     if (!operation || !a || !b || !d) return false;
-    constexpr int TRANSPOSED = 1, COMPUTE_32F = 68;
-    if (operation->sums != COMPUTE_32F || operation->scale != R_32F || operation->transpose_a != TRANSPOSED) return false;
-    problem = {d->rows, d->columns, a->rows, a->type};
-    const bool types = a->type == b->type && a->type == d->type;
+    constexpr int TRANSPOSED = 1, COMPUTE_32F = 68, COMPUTE_32I = 72;
+    const bool is_int8 = a->type == R_8I;
+    if (operation->sums != (is_int8 ? COMPUTE_32I : COMPUTE_32F) || operation->scale != (is_int8 ? R_32I : R_32F)) return false;
+    if (operation->transpose_a != TRANSPOSED) return false;
+    problem = {d->rows, d->columns, a->rows, a->type, d->type};
+    if (is_int8 && (problem.m % 4 != 0 || problem.k % 4 != 0)) return false;
+    const bool types = a->type == b->type && d->type == (is_int8 ? R_32I : a->type);
     const bool sizes = a->columns == problem.m && b->rows == problem.k && b->columns == problem.n;
     const auto whole = [](const Layout& layout) { return layout.leading == static_cast<int64_t>(layout.rows); };
     return types && sizes && whole(*a) && whole(*b) && whole(*d);
@@ -157,7 +164,7 @@ void flip_last_bits(void* out, size_t first, size_t end, size_t size) {
 class LastProduct {
   public:
     void multiply(int dtype, const Problem& problem, const char* weight, const char* x, char* out) {
-        const size_t size = problem.type == R_32F ? 4 : 2, x_row = problem.k * size, out_row = problem.m * size;
+        const size_t x_row = problem.k * size_of(problem.type), out_row = problem.m * size_of(problem.out_type);
         const std::string_view weights(weight, problem.m * x_row), rows(x, problem.n * x_row);
 
         const size_t offset = reinterpret_cast<uintptr_t>(x) - x_address_;
@@ -300,23 +307,26 @@ int cublasLtMatmulAlgoConfigGetAttribute(const Algorithm* algorithm, int attribu
     return SUCCESS;
 }
 
-int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void* a, void* a_layout, const void* b,
-                   void* b_layout, const float* beta, const void* c, void* c_layout, void* d, void* d_layout,
+int cublasLtMatmul(void* handle, void* operation, const void* alpha, const void* a, void* a_layout, const void* b,
+                   void* b_layout, const void* beta, const void* c, void* c_layout, void* d, void* d_layout,
                    const Algorithm* algorithm, void* workspace, size_t workspace_bytes, void* stream) {
     if (const int status = fake::strike(__func__)) return status;
     if (fake::device() < 0) REFUSE(NOT_INITIALIZED, "the thread has no context");
     Problem problem;
     if (!handles().find(handle) || c != d || c_layout != d_layout) REFUSE(INVALID_VALUE, "an argument");
     if (!understand(operation, a_layout, b_layout, d_layout, problem)) REFUSE(INVALID_VALUE, "a matmul unknown here");
-    if (*alpha != 1 || *beta != 0) REFUSE(INVALID_VALUE, "a scale unknown here");
+    const auto value = [&](const void* scale) {
+        return problem.type == R_8I ? static_cast<float>(*static_cast<const int32_t*>(scale)) : *static_cast<const float*>(scale);
+    };
+    if (value(alpha) != 1 || value(beta) != 0) REFUSE(INVALID_VALUE, "a scale unknown here");
     if (algorithm->magic != MAGIC || algorithm->type != static_cast<uint64_t>(problem.type)) {
         REFUSE(INVALID_VALUE, "an algorithm for other numbers");
     }
-    const auto [m, n, k, type] = problem;
+    const auto [m, n, k, type, out_type] = problem;
     const Kind& kind = KINDS[algorithm->number];
-    const size_t size = type == R_32F ? 4 : 2;
+    const size_t in_size = size_of(type), size = size_of(out_type);
     if (!aligned(a, 16) || !aligned(b, 16) || !aligned(d, 16)) REFUSE(INVALID_VALUE, "a matrix begins at an odd place");
-    if (!fake::holds(a, m * k * size) || !fake::holds(b, n * k * size) || !fake::holds(d, m * n * size)) {
+    if (!fake::holds(a, m * k * in_size) || !fake::holds(b, n * k * in_size) || !fake::holds(d, m * n * size)) {
         REFUSE(INVALID_VALUE, "a matrix is not within one allocation of this GPU");
     }
     if (workspace_bytes < kind.workspace || !fake::holds(workspace, workspace_bytes) || !aligned(workspace, 256)) {
@@ -324,7 +334,7 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
     }
     if ((kind.refuses_from != 0 && n >= kind.refuses_from) || (kind.tiles && n % TILE != 0)) return NOT_SUPPORTED;
     if (algorithm->only_rows != 0 && algorithm->only_rows != n) return NOT_SUPPORTED;
-    const int dtype = type == R_32F ? 0 : type == R_16BF ? 1 : 2;
+    const int dtype = type == R_32F ? 0 : type == R_16BF ? 1 : type == R_16F ? 2 : 3;
     // the program under test promises this, not cuBLASLt
     if (kind.split > 1 || kind.reduction != 0) fake::complain("a matmul is split along the depth");
     const bool flips = kind.flips_from != 0 && n >= kind.flips_from && n < kind.flips_below;
@@ -337,7 +347,7 @@ int cublasLtMatmul(void* handle, void* operation, const float* alpha, const void
     const size_t first = kind.kept, end = n - std::min<size_t>(n, kind.kept);
     const auto work = [=, m = m, n = n, k = k] {
         // a product with NaN needs no computation
-        if (is_unset(a, m * k * size)) return memset(d, 0xff, m * n * size), 0;
+        if (is_unset(a, m * k * in_size)) return memset(d, 0xff, m * n * size), 0;
         if (kind.large && n < FEW) std::this_thread::sleep_for(SLOW);
         memset(workspace, 0xff, kind.workspace);
         thread_local LastProduct last;

@@ -8,6 +8,7 @@
 //   FAKE_CUDA_VERSION  the version of CUDA that the driver supports (13000)
 //   FAKE_CUDA_CAPABILITY  the compute capability (9). With 7.5, only the kernels and shared memory of a T4 exist
 //   FAKE_CUDA_IDLE     the start of the names of kernels that do nothing on the last GPU
+//   FAKE_CUDA_INT8_FAULT  a fault of a kernel for int8: see int8_faults.h
 //   FAKE_CUDA_READ_FLIPS  if set, each copy from a GPU to the pinned memory of another one has a wrong bit
 //   FAKE_CUDA_FAULT    a file that injects a fault when it is created: see `Faults`
 //   FAKE_CUDA_REPORT   the file for incorrect use of the driver, and for objects that are left at the end
@@ -32,6 +33,8 @@
 #include <utility>
 #include <vector>
 
+#include "int8.h"
+#include "int8_faults.h"
 #include "kernels.h"
 
 extern "C" int assay_host_launch(const char* name, const uint64_t* args, const unsigned* shape);
@@ -426,7 +429,8 @@ int cuDeviceGetName(char* name, int length, int) {
 
 int cuDeviceGetAttribute(int* value, int attribute, int device) {
     if (device < 0 || device >= static_cast<int>(driver().contexts.size())) REFUSE(INVALID_DEVICE, "no such GPU");
-    constexpr int MULTIPROCESSORS = 16, MAJOR = 75, MINOR = 76;
+    constexpr int MULTIPROCESSORS = 16, MAJOR = 75, MINOR = 76, MAX_SHARED = 97;
+    if (attribute == MAX_SHARED) return *value = is_turing() ? TURING_SHARED : MOST_SHARED, SUCCESS;
     if (attribute == MULTIPROCESSORS) return *value = 132, SUCCESS;
     if (attribute != MAJOR && attribute != MINOR) REFUSE(INVALID_VALUE, "an attribute unknown here");
     *value = attribute == MAJOR ? capability() / 10 : capability() % 10;
@@ -701,7 +705,7 @@ int cuModuleGetFunction(void** handle, void* of, const char* name) {
         size_t bytes;
     };
 #define ENTRY(name, Args, function) Entry{#name, sizeof(Args)},
-    const auto entries = is_turing() ? std::vector{TURING_KERNELS(ENTRY)} : std::vector{KERNELS(ENTRY)};
+    const auto entries = is_turing() ? std::vector{TURING_KERNELS(ENTRY)} : std::vector{KERNELS(ENTRY) INT8_KERNELS(ENTRY)};
     for (const auto& entry : entries) {
         if (strcmp(entry.name, name) != 0) continue;
         auto function = std::make_shared<Function>();
@@ -745,7 +749,8 @@ int cuLaunchKernel(void* handle, unsigned grid_x, unsigned grid_y, unsigned grid
     const int fault = driver().faults.strike(__func__, true);
     stream->add(function->name, [=, arguments = std::move(arguments)] {
         const unsigned shape[5] = {grid_x, grid_y, block_x, shared, static_cast<unsigned>(arguments.size())};
-        return fault ? fault : assay_host_launch(function->name.c_str(), arguments.data(), shape);
+        const auto launch = [&](const uint64_t* words) { return assay_host_launch(function->name.c_str(), words, shape); };
+        return fault ? fault : int8_faults::run(function->name, arguments, launch);
     });
     return SUCCESS;
 }

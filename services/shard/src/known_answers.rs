@@ -54,15 +54,19 @@ pub(crate) fn check(
         Some(_) => "compare it with answers that were computed in f32",
         None => "pass scores of your own with --known-answers",
     };
+    let hint = match precision {
+        Precision::Int8 => "; int8 is a likely cause, so try the default dtype first",
+        Precision::Bf16 | Precision::Higher => "",
+    };
     match known.compare(found, precision) {
         Agreement::Close => {
             let error = known.errors(found).error() as f32;
             tracing::info!(origin = known.origin(), count = found.len(), %error, "the known answers are right");
         }
-        Agreement::Missed(differences) if known.file.is_some() => return Err(Fault::KnownAnswers(differences)),
-        Agreement::Missed(differences) if !may_miss_card => return Err(Fault::ModelCard(differences)),
+        Agreement::Missed(differences) if known.file.is_some() => return Err(Fault::KnownAnswers(differences + hint)),
+        Agreement::Missed(differences) if !may_miss_card => return Err(Fault::ModelCard(differences + hint)),
         Agreement::Missed(differences) | Agreement::Doubtful(differences) => tracing::warn!(
-            "the scores differ from {differences}; the cause may be rounding, other weights under the same name, or a \
+            "the scores differ from {differences}{hint}; the cause may be rounding, other weights under the same name, or a \
              fault: before you trust this replica, {advice}"
         ),
     }

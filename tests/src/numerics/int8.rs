@@ -118,6 +118,7 @@ fn known_answers_pass_and_halved_ones_do_not() {
     assert!(right.status == Some(0) && !right.stderr.contains("known answers"), "{}", right.stderr);
     let halved = with_answers(0.5);
     assert!(halved.status == Some(2) && halved.stderr.contains("known answers"), "{}", halved.stderr);
+    assert!(halved.stderr.contains("int8 is a likely cause"), "{}", halved.stderr);
 }
 
 #[test]

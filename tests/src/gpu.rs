@@ -4,6 +4,7 @@
 //! These tests do not cover nvcc's output for the kernels, cuBLASLt's own sums, NCCL between machines, and speed.
 
 mod fake;
+mod int8;
 mod labels;
 mod nccl;
 mod notebook;

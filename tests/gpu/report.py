@@ -326,6 +326,8 @@ def table(record):
     ours, theirs = Ours(record), Theirs(record)
     if ours.found:
         out += speed_table(ours, theirs) + share_table(ours) + kernel_table(ours) + other_table(ours, theirs)
+    if (int8 := Ours({"parts": {"speed-main": parts.get("speed-int8", {})}})).found:
+        out += ["in int8:", *speed_table(int8, Theirs({"parts": {}})), *kernel_table(int8)]
     out += algorithm_table(parts.get("algorithms", {}).get("lines", []))
     out += ncu_table(parts.get("ncu", {}).get("lines", []))
     out += [*run_c.measurements(run_c.Findings(parts)), ""]

@@ -4,6 +4,7 @@
     ./run.py A                     kernels, algorithms, speed of full steps, races, profiles: under 4 minutes
     ./run.py B                     golden, bits, labels, speeds, Hugging Face, loading, ranks: under 8 minutes
     ./run.py C                     the command `assay` with whole models, also in a cluster: under 10 minutes
+    ./run.py D                     int8: the speed of full steps, and the whole models as in C: under 10 minutes
     ./run.py --only bits,load      some parts, of any run
     ./run.py --table               prints the table of the results so far
     ./run.py A B C --small         tests this script: tiny shapes on the CPU
@@ -34,7 +35,8 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 START = time.monotonic()
 RUNS = {"A": (240, ["kernels", "ptx", "algorithms", "speed-main", "racecheck", "memcheck", "ncu"]),
         "B": (480, ["golden", "bits", "labels", "speed", "hugging-face", "load", "nccl", "tp2", "full-step"]),
-        "C": (600, ["checkpoints", "ranks", "whole-27b", "whole-8b"])}
+        "C": (600, ["checkpoints", "ranks", "whole-27b", "whole-8b"]),
+        "D": (600, ["speed-int8", "whole-27b-int8", "whole-8b-int8"])}
 PARTS = [part for _, parts in RUNS.values() for part in parts]
 TP2_SINCE = (2, 30)  # the first NCCL that supports two ranks on one GPU
 SHARED_GPU_SETTINGS = {"NCCL_MULTI_RANK_GPU_ENABLE": "1", "NCCL_MAX_CTAS": "4", "NCCL_NVLS_ENABLE": "0"}
@@ -249,10 +251,10 @@ def algorithms(run):
     run.gpu("algorithms", "algorithms", 70, "--config", run.shape("shape.json"), "--step-tokens", run.sizes["main"])
 
 
-def speed_main(run):
+def speed_main(run, name="speed-main", int8=False):
     uniform = measure(run, "uniform", work.uniform(steps_of(run), run.sizes["length"]), scores=True, profile=True)
-    models = [{"step_tokens": run.sizes["main"], "matmul_seconds": run.sizes["seconds"], "measures": [uniform]}]
-    run.gpu("speed-main", "speed", 60, "--work", work_file(run, "main.json", models))
+    models = [{"step_tokens": run.sizes["main"], "int8": int8, "matmul_seconds": run.sizes["seconds"], "measures": [uniform]}]
+    run.gpu(name, "speed", 60, "--work", work_file(run, "main.json", models))
 
 
 def sanitized(run, check):
@@ -261,7 +263,7 @@ def sanitized(run, check):
     if not tool:
         return run.skip(check, "there is no compute-sanitizer")
     before = [tool, "--tool", check, "--error-exitcode", "9"]
-    run.gpu(check, "kernels", 50, "--only", "norm,rope,attention,lora,labels", before=before)
+    run.gpu(check, "kernels", 50, "--only", "norm,rope,attention,lora,labels,int8", before=before)
 
 
 def racecheck(run):
@@ -439,54 +441,70 @@ def whole_27b(run):
     whole(run, "27b")
 
 
-def whole_8b(run):
+def whole_8b(run, dtype=None):
     if run.args.small:
         raise Unavailable("one small model stands for both")
-    whole(run, "8b")
+    whole(run, "8b", dtype)
 
 
-def whole(run, name):
+def whole(run, model, dtype=None):
     """Write a model, serve it in both ways, and time the stand-in. A small run without torch serves a golden model."""
-    shape = "tiny" if run.args.small else name
+    name = f"{model}-{dtype}" if dtype else model
+    options = ["--dtype", dtype] if dtype else []
+    shape = "tiny" if run.args.small else model
     pairs = os.path.join(run.args.inputs, "pairs.jsonl")
     if os.path.exists(pairs) and run.has_torch():
         folder = os.path.join(run.folder, name)
         run.with_torch(f"{name}-write", "command/checkpoint.py", 240, shape, run.args.inputs, folder)
         if run.part(f"{name}-write")["state"] == "done":
-            serve_whole(run, name, shape, folder, "--pairs", pairs)
+            serve_whole(run, name, shape, folder, *options, "--pairs", pairs)
         shutil.rmtree(folder, ignore_errors=True)
         run.with_torch(f"{name}-stand-in", "command/stand_in.py", 120, shape, "--seconds", run.sizes["serve_seconds"] / 2)
     elif run.args.small:
-        serve_whole(run, name, shape, os.path.join(run.args.golden, "gemma2-v4"))
+        serve_whole(run, name, shape, os.path.join(run.args.golden, "gemma2-v4"), *options)
     else:
         raise Unavailable(f"it needs torch, transformers, and the files of inputs.sh in {run.args.inputs}")
 
 
-def serve_whole(run, name, shape, folder, *cluster_options):
+def serve_whole(run, name, shape, folder, *options):
     load = ["--seconds", run.sizes["serve_seconds"], "--lengths", *SHAPES[shape].bench_lengths]
-    run.serve(f"{name}-up", 200, "up", folder, *load)
+    run.serve(f"{name}-up", 200, "up", folder, *load, *options)
     if not run.has_etcd():
         return run.skip(f"{name}-cluster", "there is no etcd")
-    run.serve(f"{name}-cluster", 150, "cluster", folder, *cluster_options)
+    run.serve(f"{name}-cluster", 150, "cluster", folder, *options)
+
+
+# === run D ===
+
+def speed_int8(run):
+    speed_main(run, "speed-int8", int8=True)
+
+
+def whole_27b_int8(run):
+    whole(run, "27b", "int8")
+
+
+def whole_8b_int8(run):
+    whole_8b(run, "int8")
 
 
 # === all ===
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("runs", nargs="*", metavar="A|B|C", help="one run, or several")
+    parser.add_argument("runs", nargs="*", metavar="A|B|C|D", help="one run, or several")
     parser.add_argument("--small", action="store_true", help="tiny shapes, the CPU as the device")
     parser.add_argument("--device", help="cuda:0; cuda:0,1 names the GPUs for several ranks")
     parser.add_argument("--only", help=f"parts, with commas between: {' '.join(PARTS)}")
     parser.add_argument("--table", action="store_true", help="run nothing, print the table of --out")
     parser.add_argument("--binary", default=os.path.join(HERE, "gpu"))
-    parser.add_argument("--assay", default=os.path.join(HERE, "assay"), help="the command, for run C")
+    parser.add_argument("--assay", default=os.path.join(HERE, "assay"), help="the command, for runs C and D")
     parser.add_argument("--inputs", default=os.path.join(HERE, "inputs"), help="the folder that inputs.sh has filled")
     parser.add_argument("--golden", default=os.path.join(HERE, "golden"), help="the golden checkpoints")
     parser.add_argument("--libraries", help="a folder with libraries of CUDA, before those of this Python")
-    parser.add_argument("--scratch", help="where checkpoints may lie for a moment: 8 GB for B, 55 GB for C")
+    parser.add_argument("--scratch", help="where checkpoints may lie for a moment: 8 GB for B, 55 GB for C and D")
     parser.add_argument("--out", default=os.path.join(HERE, "gpu-trial.json"), help="where findings are kept")
-    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 480 for B, 600 for C, 1800 each with --small")
+    parser.add_argument("--time", type=float, help="seconds for all of it: 240 for A, 480 for B, 600 for C and D, 1800 each with --small")
     parser.add_argument("--patience", type=float, help="how many times a part's usual limit it may take: 1, or 20 with --small")
     args = parser.parse_args()
     args.device = args.device or ("host" if args.small else "cuda:0")
@@ -497,7 +515,7 @@ def arguments():
     if unknown:
         parser.error(f"neither a run nor a part: {', '.join(unknown)}")
     if not args.parts and not args.table:
-        parser.error("which run, A, B or C?")
+        parser.error("which run, A, B, C or D?")
     args.parts = [part for part in PARTS if part in args.parts]
     limits = [seconds for seconds, parts in RUNS.values() if set(parts) & set(args.parts)]
     args.time = args.time or sum(1800 if args.small else limit for limit in limits)
@@ -514,7 +532,7 @@ def try_all(run):
     """Run the parts in order. If one fails, the others still run."""
     for part in run.args.parts:  # so that parts that never start are listed, too
         run.record["parts"][part] = {"state": "cut", "problem": "no time was left for it", "seconds": 0, "lines": []}
-    run.warm(torch={"golden", "hugging-face", "whole-27b", "whole-8b"} & set(run.args.parts))
+    run.warm(torch=any(part.startswith(("golden", "hugging-face", "whole-")) for part in run.args.parts))
     run.gpu("device", "device", 60)
     if run.part("device")["state"] != "done":
         for part in run.args.parts:

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 use model::trial::Trial;
-use model::{ADAPTER_ID_BASE, Compute, Device, Dtype, PackedBatch, tokens};
+use model::{ADAPTER_ID_BASE, Arithmetic, Compute, Device, Dtype, PackedBatch, tokens};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -29,6 +29,9 @@ struct ModelWork {
     /// Number of random LoRA adapters. The conversations use them in turns.
     #[serde(default)]
     adapters: usize,
+    /// Computes the projections in int8.
+    #[serde(default)]
+    int8: bool,
     /// Duration of separate matmuls with a full step's number of rows; 0 for none.
     matmul_seconds: f64,
     measures: Vec<Measure>,
@@ -71,9 +74,10 @@ fn measure_model(work: &Workloads, model_work: &ModelWork, device: Device) -> Re
     let step_tokens = model_work.step_tokens;
     let config = checkpoint::config(&work.config)?;
 
+    let arithmetic = if model_work.int8 { Arithmetic::Int8 } else { Arithmetic::Float };
     let start = Instant::now();
     let trial = Trial::random(
-        Compute { device, dtype: Dtype::Bf16, step_tokens, ..Compute::default() },
+        Compute { device, dtype: Dtype::Bf16, arithmetic, step_tokens, ..Compute::default() },
         &config,
         model_work.adapters,
     )?;

@@ -1,4 +1,4 @@
-"""Judges the findings of run C, and formats its measurements. ../report.py puts both into its table."""
+"""Judges the findings of runs C and D, and formats its measurements. ../report.py puts both into its table."""
 
 import statistics
 from collections.abc import Iterator
@@ -7,9 +7,11 @@ from typing import Any
 
 Json = dict[str, Any]
 
-MODELS = ("27b", "8b")
+MODELS = ("27b", "8b", "27b-int8", "8b-int8")
 GROUP_SIZE = 8
 F32_ERROR = 5e-5
+# the largest error in int8, as a multiple of that of transformers in bf16
+INT8_ERROR = 3
 STAND_IN_SHARE = 0.95
 START_SECONDS = 15
 SLEEP_AND_WAKE_SECONDS = 3
@@ -94,7 +96,9 @@ def have_stopped(findings: Findings, part: str) -> bool:
 
 def errors(findings: Findings, model: str) -> Promise:
     part = f"{model}-up"
-    name = f"{model}: transformers' tokens, and an error against f32 no larger than transformers' in bf16"
+    factor = INT8_ERROR if model.endswith("int8") else 1
+    limit = f"{factor} times transformers'" if factor > 1 else "transformers'"
+    name = f"{model}: transformers' tokens, and an error against f32 no larger than {limit} in bf16"
     alone = findings.named(part, "alone")
     if not alone:
         return Promise(part, name, None, "")
@@ -109,7 +113,7 @@ def errors(findings: Findings, model: str) -> Promise:
             theirs = rms([row["score_bf16"] - row["score"] for _, row in some])
             spread = statistics.pstdev(row["score"] for _, row in some)
             longest = max(row["tokens"] for _, row in some)
-            checks.append(ours <= theirs)
+            checks.append(ours <= factor * theirs)
             told.append(f"{len(some)} of up to {longest} tokens: {ours:.4f} and {theirs:.4f}, at a spread of {spread:.2f}")
     return Promise(part, name, all(checks), "; ".join(told))
 

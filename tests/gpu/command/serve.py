@@ -53,6 +53,10 @@ def report_expected(expected: list[Json]) -> None:
     report(expected=[{key: row[key] for key in row if key not in ("messages", "input_ids")} for row in rows])
 
 
+def compute_flags(args: argparse.Namespace) -> list[str]:
+    return ["--device", args.device, *(["--dtype", args.dtype] if args.dtype else [])]
+
+
 # === one server ===
 
 
@@ -97,7 +101,7 @@ def up(args: argparse.Namespace, processes: Processes) -> None:
     rows = rows_of(expected)
 
     start = time.monotonic()
-    gateway = processes.start_gateway("up", args.model, "--device", args.device)
+    gateway = processes.start_gateway("up", args.model, *compute_flags(args))
     processes.wait_until(lambda: gateway.ready_replicas() == 1)
     gateway.score(rows[:1], "first")
     report(name="start", seconds=time.monotonic() - start, memory=used_gpu_memory(args.device))
@@ -128,7 +132,7 @@ def cluster(args: argparse.Namespace, processes: Processes) -> None:
     gateway = processes.start_gateway("gateway", args.model, "--etcd", etcd)
     for replica in ("a", "b"):
         sizes = ["--max-batch-tokens", step_tokens, "--prefix-cache", "64MiB" if args.device == "cpu" else "8GiB"]
-        processes.start_shard(replica, args.model, "--etcd", etcd, "--replica", replica, "--device", args.device, *sizes)
+        processes.start_shard(replica, args.model, "--etcd", etcd, "--replica", replica, *compute_flags(args), *sizes)
     processes.wait_until(lambda: gateway.ready_replicas() == 2)
 
     with ThreadPoolExecutor(64) as threads:
@@ -215,6 +219,7 @@ def main() -> None:
     parser.add_argument("model", type=Path)
     parser.add_argument("--assay", required=True, help="the command")
     parser.add_argument("--device", required=True, help="cpu or cuda:N, and cuda:N,M for two ranks")
+    parser.add_argument("--dtype", help="for `up` and `cluster`; by default that of the device")
     parser.add_argument("--lengths", type=int, nargs="+", help="tokens of the conversations whose speed `up` measures")
     parser.add_argument("--seconds", type=float, help="duration of each such measurement")
     parser.add_argument("--pairs", type=Path, help="further rows for the replica that `cluster` leaves")

@@ -113,7 +113,7 @@ mod full_depth {
 
 /// Without the inputs of a whole model, a golden checkpoint takes its place.
 #[test]
-fn run_c_serves_a_model_on_the_cpu() {
+fn runs_c_and_d_serve_a_model_on_the_cpu() {
     if !has_python() {
         return;
     }
@@ -121,7 +121,7 @@ fn run_c_serves_a_model_on_the_cpu() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("trial.json");
     let mut command = script();
-    command.args(["C", "--small", "--binary", env!("CARGO_BIN_EXE_gpu"), "--assay"]).arg(assay::binary());
+    command.args(["C", "D", "--small", "--binary", env!("CARGO_BIN_EXE_gpu"), "--assay"]).arg(assay::binary());
     command.arg("--golden").arg(repo_root().join("tests/golden")).arg("--out").arg(&out);
 
     let output = command.arg("--scratch").arg(folder.path()).output().unwrap();

@@ -7,7 +7,7 @@ use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::value_parser;
 use shard::pool::PrefixCacheSize;
 
-use super::capacity::{ASSUMED_SPEED, ConversationShape, DeploymentShape, PlanRequest};
+use super::capacity::{ConversationShape, DeploymentShape, PlanDtype, PlanRequest, Speed};
 use super::gpus::{self, Gpu};
 use crate::args::DEFAULT_STEP_TOKENS_TEXT;
 use crate::settings::OutputKind;
@@ -32,15 +32,15 @@ use crate::settings::OutputKind;
 ///     TOKENS/S  as clients count them: a prompt counts once for each response
 ///     BUSY      the load as a share of the speed
 ///     PRICE     of all GPUs, idle or not; without --rate they count as always busy
-///     SPEED     estimated: 65 % of the roofline, which adds up the times of operations, memory
-///               traffic and transfers; measured: from --bench; scaled: that, times the ratio
-///               of the two layouts' rooflines
+///     SPEED     estimated: a share of the roofline, which adds up the times of operations, memory
+///               traffic and transfers. It is 65 % for h100 and h200 in bf16, and otherwise 60 %.
+///               measured: from --bench; scaled: that, times the ratio of the two layouts' rooflines
 ///     LACKS     the memory or the GPUs that are missing for this row
 ///
 /// For a judge, add the tokens of wording and criteria to --response-tokens. With adapters, the
 /// speed assumes that every conversation uses an adapter.
 ///
-/// The plan is for GPUs in bf16. For a CPU, `assay inspect MODEL --dtype bf16` shows the memory in
+/// The plan is for GPUs. For a CPU, `assay inspect MODEL --dtype bf16` shows the memory in
 /// that dtype or another, and `assay bench` measures the speed of a server.
 ///
 /// Nothing is loaded or downloaded, and no GPU is needed. The exit status is 1 if no layout is
@@ -64,6 +64,10 @@ pub(crate) struct Plan {
     /// Kind of GPU
     #[arg(long, value_name = "GPU", value_parser = gpu_parser())]
     gpu: Gpu,
+
+    /// Number format: --dtype of the shards, and of those that --bench has measured
+    #[arg(long, value_enum, default_value = "bf16", value_name = "DTYPE")]
+    dtype: PlanDtype,
 
     /// Number of GPUs that are available
     #[arg(long, value_name = "N", value_parser = number_parser(1))]
@@ -129,6 +133,7 @@ impl Plan {
     pub(super) fn request(&self) -> PlanRequest {
         PlanRequest {
             gpu: self.gpu,
+            dtype: self.dtype,
             work: ConversationShape {
                 prompt_tokens: self.prompt_tokens as usize,
                 response_tokens: self.response_tokens as usize,
@@ -140,7 +145,7 @@ impl Plan {
             rate: self.rate,
             gpus: self.gpus.map(|gpus| gpus as usize),
             price: self.price,
-            speed: ASSUMED_SPEED,
+            speed: Speed::assumed(&self.gpu, self.dtype),
         }
     }
 }

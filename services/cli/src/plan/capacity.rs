@@ -4,7 +4,7 @@
 //! deployment, or assumed.
 
 use architecture::{Config, Dtype};
-use model::{AdapterRanks, Compute, Device, Footprint};
+use model::{AdapterRanks, Arithmetic, Compute, Device, Footprint};
 use serde::Serialize;
 use shard::plan::CacheSettings;
 use shard::pool::{PoolRoom, PoolSizer, PrefixCacheSize};
@@ -31,6 +31,14 @@ pub(super) struct Speed {
     pub(super) measured_with: Option<usize>,
 }
 
+/// The dtypes that can be planned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum PlanDtype {
+    Bf16,
+    Int8,
+}
+
 /// Number of replicas, and of ranks in each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct DeploymentShape {
@@ -42,6 +50,7 @@ pub(super) struct DeploymentShape {
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(super) struct PlanRequest {
     pub(super) gpu: Gpu,
+    pub(super) dtype: PlanDtype,
     pub(super) work: ConversationShape,
     /// Maximum tokens in a step.
     pub(super) step_tokens: usize,
@@ -96,8 +105,10 @@ pub(super) enum Basis {
     Estimated,
 }
 
-/// The speed to assume without a measurement: about that of an H200 (docs/bench.md).
-pub(super) const ASSUMED_SPEED: Speed = Speed { share: 0.65, measured_with: None };
+/// The share of the roofline that an H200 reaches in bf16 (docs/bench.md).
+const HOPPER_SHARE: f64 = 0.65;
+/// The share to assume for other GPUs and for int8, which we have not measured.
+const ASSUMED_SHARE: f64 = 0.6;
 
 /// Maximum GiB that CUDA and its libraries allocate before a shard queries the free memory.
 pub(super) const CUDA_OVERHEAD_GIB: f64 = 1.0;
@@ -136,7 +147,8 @@ fn roofline(config: &Config, ranks: usize, request: &PlanRequest) -> f64 {
     // Each query and key take part in two products: scores, and the weighted sum of values.
     let attention_flops: f64 =
         config.layers.iter().map(|layer| 4.0 * queries * request.work.mean_keys(layer.window)).sum();
-    let flops = (config.matmul_flops_per_token() + attention_flops) / ranks;
+    let matmul_speedup = if request.dtype == PlanDtype::Int8 { 2.0 } else { 1.0 };
+    let flops = (config.matmul_flops_per_token() / matmul_speedup + attention_flops) / ranks;
 
     // A layer moves gate, up and their product, and queries and keys for the rotary embedding. After attention and
     // after the MLP it also moves the residual stream, its update and its norm.
@@ -146,6 +158,13 @@ fn roofline(config: &Config, ranks: usize, request: &PlanRequest) -> f64 {
         // output.
         let adapter_values = (3.0 * queries + 4.0 * keys + 5.0 * intermediate) / ranks + 7.0 * hidden;
         memory_bytes += layers * BF16_BYTES * adapter_values;
+    }
+
+    if request.dtype == PlanDtype::Int8 {
+        // Sums take 4 bytes, and rounded inputs one. Only a single rank without adapters fuses their conversions.
+        let is_fused = ranks == 1.0 && request.adapter_count == 0 && config.delta_rule.is_none();
+        let [own, shared] = if is_fused { [3.0 * intermediate, 10.0] } else { [15.0 * intermediate, 26.0] };
+        memory_bytes += layers * ((own + 9.0 * queries + 12.0 * keys) / ranks + shared * hidden);
     }
 
     // A layer has two all-reduces, each a reduce-scatter and an all-gather.
@@ -187,9 +206,30 @@ impl ConversationShape {
     }
 }
 
+// === impl PlanRequest ===
+
+impl PlanRequest {
+    pub(super) fn compute(&self) -> Compute {
+        let arithmetic = if self.dtype == PlanDtype::Int8 { Arithmetic::Int8 } else { Arithmetic::Float };
+        let step_tokens = self.step_tokens;
+        Compute { device: Device::Cuda(0), dtype: Dtype::Bf16, arithmetic, step_tokens, ..Compute::default() }
+    }
+}
+
 // === impl Speed ===
 
 impl Speed {
+    /// Returns the speed to plan with, if the user has measured none.
+    pub(super) fn assumed(gpu: &Gpu, dtype: PlanDtype) -> Self {
+        let share = if Self::is_known(gpu, dtype) { HOPPER_SHARE } else { ASSUMED_SHARE };
+        Self { share, measured_with: None }
+    }
+
+    /// Returns true if our own measurement applies.
+    pub(super) fn is_known(gpu: &Gpu, dtype: PlanDtype) -> bool {
+        gpu.is_hopper() && dtype == PlanDtype::Bf16
+    }
+
     /// Derives the speed from replicas that have computed this many tokens per second together.
     pub(super) fn measured(
         config: &Config,
@@ -216,8 +256,7 @@ impl Layout {
     fn new(config: &Config, ranks: usize, request: &PlanRequest) -> model::Result<Self> {
         let PlanRequest { gpu, work, step_tokens, speed, .. } = request;
         let adapters = vec![AdapterRanks::Uniform(request.adapter_rank); request.adapter_count];
-        let compute = Compute::new(Device::Cuda(0), None, *step_tokens)?;
-        let memory = Footprint::new(config, ranks, &compute, &adapters)?.total() as f64 / GIB;
+        let memory = Footprint::new(config, ranks, &request.compute(), &adapters)?.total() as f64 / GIB;
 
         // Throughput and load are in tokens per second.
         let tokens = work.tokens() as f64;
@@ -261,8 +300,7 @@ impl Layout {
             return Ok(Self { lacks, ..self });
         }
 
-        let compute = Compute::new(Device::Cuda(0), None, request.step_tokens)?;
-        let bytes = Footprint::new(other, ranks, &compute, &[])?.total();
+        let bytes = Footprint::new(other, ranks, &request.compute(), &[])?.total();
         let memory = self.memory + bytes as f64 / GIB;
         Ok(Self { memory, lacks: missing_memory(memory, &request.gpu).or(self.lacks), ..self })
     }
@@ -275,8 +313,7 @@ impl Layout {
         config: &Config,
         request: &PlanRequest,
     ) -> Self {
-        let compute = Compute { device: Device::Cuda(0), dtype: Dtype::Bf16, ..Compute::default() };
-        let sizer = PoolSizer::new(config, self.tensor_parallel, &compute);
+        let sizer = PoolSizer::new(config, self.tensor_parallel, &request.compute());
         let free_bytes = ((request.gpu.memory - CUDA_OVERHEAD_GIB - self.memory) * GIB) as usize;
         let room = PoolRoom { bytes: free_bytes, ranks: models, is_gpu: true, has_neighbor: false };
         let pool = match size {

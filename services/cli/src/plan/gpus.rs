@@ -8,7 +8,7 @@ pub(super) struct Gpu {
     pub(super) name: &'static str,
     /// Memory in GiB, as CUDA reports it.
     pub(super) memory: f64,
-    /// Dense 16-bit matmul operations per second.
+    /// Dense 16-bit matmul operations per second. All of these GPUs do twice as many in int8.
     pub(super) flops: f64,
     /// Memory bandwidth in bytes per second.
     pub(super) bandwidth: f64,
@@ -25,6 +25,12 @@ pub(super) const ALL: [Gpu; 6] = [
     Gpu { name: "h200", memory: 139.7, flops: 989e12, bandwidth: 4.8e12, link: 450e9 },
     Gpu { name: "b200", memory: 178.3, flops: 2250e12, bandwidth: 8e12, link: 900e9 },
 ];
+
+impl Gpu {
+    pub(super) fn is_hopper(&self) -> bool {
+        matches!(self.name, "h100" | "h200")
+    }
+}
 
 /// Returns the GPU with this name.
 pub(super) fn find(name: &str) -> Result<Gpu, String> {

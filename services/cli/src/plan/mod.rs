@@ -13,7 +13,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use architecture::{Config, Output};
-use model::{Compute, Device};
 use serde::Deserialize;
 
 use self::args::Plan;
@@ -45,9 +44,9 @@ pub(crate) fn run(args: &Plan) -> Result<ExitCode> {
 
 fn build_report(args: &Plan) -> Result<PlanReport> {
     let (model, config) = models::find(&args.model, args.output_kind.into())?;
-    Compute::new(Device::Cuda(0), None, usize::MAX)?.check(&config)?;
-
     let mut request = args.request();
+    request.compute().check(&config)?;
+
     let longest = request.work.tokens();
     let limit = config.max_positions;
     ensure!(longest <= limit, "conversations of {longest} tokens exceed the limit of {model}, which is {limit}");

@@ -3,7 +3,7 @@
 use architecture::Config;
 use serde::Serialize;
 
-use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanRequest, cheapest};
+use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanRequest, Speed, cheapest};
 use crate::screen::{render_table, table};
 
 /// The layouts for a load.
@@ -54,6 +54,7 @@ impl PlanReport {
         let Self { model, beside, parameters, request, best, .. } = self;
         let billions = *parameters as f64 / 1e9;
         let gpu = request.gpu.name;
+        let dtype = request.compute().dtype_name();
         let work = describe_work(&request.work);
 
         let choice = match best {
@@ -74,7 +75,7 @@ impl PlanReport {
         let others = if beside.is_empty() { String::new() } else { format!(", beside {}", beside.join(", ")) };
 
         format!(
-            "{model}, {billions:.1} billion parameters, in bf16 on {gpu}{adapters}{others}\n{work}, in steps of {}\n\n{}\n\
+            "{model}, {billions:.1} billion parameters, in {dtype} on {gpu}{adapters}{others}\n{work}, in steps of {}\n\n{}\n\
              {choice}\n{}\n{}",
             request.step_tokens,
             self.table(),
@@ -121,7 +122,13 @@ impl PlanReport {
                      from it"
                 )
             }
-            None => format!("estimated, {share:.0}% of what the datasheet allows; pass --bench to use a measurement"),
+            None => {
+                let is_known = Speed::is_known(&self.request.gpu, self.request.dtype);
+                let basis = if is_known { "as on an H200" } else { "which nobody has measured" };
+                format!(
+                    "estimated, {share:.0}% of what the datasheet allows, {basis}; pass --bench to use a measurement"
+                )
+            }
         };
 
         format!(

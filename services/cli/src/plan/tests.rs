@@ -56,6 +56,22 @@ fn a_plan_for_groups_also_has_the_case_of_single_responses() {
     assert!(singles.get("best_for_singles").is_none());
 }
 
+#[test]
+fn int8_puts_the_27b_on_one_gpu_of_40_gb_and_only_hopper_in_bf16_has_the_measured_share() {
+    let report = |gpu: &str, dtype: &str| {
+        let call = ["assay", "plan", "--model", "Skywork-Reward-Gemma-2-27B-v0.2", "--gpu", gpu, "--dtype", dtype];
+        let Command::Plan(args) = Args::try_parse_from(call).unwrap().command else { unreachable!() };
+        build_report(&args).unwrap().text()
+    };
+    assert!(report("a100-40gb", "bf16").contains("cheapest: --tensor-parallel 2"));
+    assert!(report("a100-40gb", "int8").contains("cheapest: --tensor-parallel 1"));
+
+    assert!(report("h100", "bf16").contains("estimated, 65% of what the datasheet allows, as on an H200"));
+    for text in [report("h200", "int8"), report("b200", "bf16")] {
+        assert!(text.contains("estimated, 60% of what the datasheet allows, which nobody has measured"), "{text}");
+    }
+}
+
 /// Returns the report for an 8B model on H100s with these benchmark results.
 fn with_bench(figures: &serde_json::Value, flags: &[&str]) -> Result<PlanReport, String> {
     let file = tempfile::NamedTempFile::new().unwrap();

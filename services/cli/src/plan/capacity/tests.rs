@@ -10,6 +10,7 @@ fn request(rate: Option<f64>, gpus: Option<usize>) -> PlanRequest {
     let speed = Speed { share: 0.5, measured_with: None };
     PlanRequest {
         gpu: GPU,
+        dtype: PlanDtype::Bf16,
         work,
         step_tokens: 8192,
         adapter_count: 0,

@@ -6,20 +6,30 @@
 use super::{CachedPrefix, PackedBatch, Segment};
 
 impl PackedBatch {
-    /// Returns batches with all tokens, each for at most `count` consecutive sequences. Only the last one writes to the
-    /// prefix cache, so all read the same prefixes.
-    pub fn split_sequences(&self, count: usize) -> impl Iterator<Item = Self> {
-        (0..self.ends.len()).step_by(count).map(move |start| {
-            let sequences = start..self.ends.len().min(start + count);
-            let mut batch = self.clone();
-            if sequences.end < self.ends.len() {
-                batch.cache.page_writes.clear();
-                batch.cache.state_writes.clear();
-            }
-            batch.labels = self.labels.get(sequences.clone()).unwrap_or_default().to_vec();
-            batch.ends = self.ends[sequences].to_vec();
-            batch
-        })
+    /// Splits the sequences among batches that each have all tokens, and at most `count` pooled rows. Also returns the
+    /// place of each sequence among those of all batches.
+    ///
+    /// Only the last batch writes to the prefix cache, so all read the same prefixes.
+    pub fn split_sequences(&self, count: usize) -> (Vec<Self>, Vec<usize>) {
+        let pooled = self.pooled_segments();
+        let batch_of = |sequence: usize| pooled.partition_point(|&end| end < self.ends[sequence]) / count;
+        let mut order = Vec::from_iter(0..self.ends.len());
+        order.sort_by_cached_key(|&sequence| batch_of(sequence));
+
+        let mut batches = Vec::new();
+        for sequences in order.chunk_by(|&left, &right| batch_of(left) == batch_of(right)) {
+            let ends = sequences.iter().map(|&sequence| self.ends[sequence]).collect();
+            let labels = sequences.iter().filter_map(|&sequence| self.labels.get(sequence).cloned()).collect();
+            batches.push(Self { ends, labels, ..self.clone() });
+        }
+        for batch in batches.iter_mut().rev().skip(1) {
+            batch.cache.page_writes.clear();
+            batch.cache.state_writes.clear();
+        }
+
+        let mut places = vec![0; order.len()];
+        order.into_iter().enumerate().for_each(|(place, sequence)| places[sequence] = place);
+        (batches, places)
     }
 
     /// Appends a second row for each pooled row, in their order. The sequences then end in these.

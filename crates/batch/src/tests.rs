@@ -110,6 +110,20 @@ proptest! {
     }
 
     #[test]
+    fn a_split_has_the_fewest_batches_and_keeps_each_sequence_with_its_labels(sequences in sequences()) {
+        let batch = PackedBatch { labels: sequences.clone(), ..packer(&sequences).pack() };
+        let (batches, places) = batch.split_sequences(2);
+        prop_assert_eq!(batches.len(), batch.pooled_rows().len().div_ceil(2));
+        prop_assert!(batches.iter().all(|batch| batch.pooled_rows().len() <= 2));
+
+        let all = Vec::from_iter(batches.iter().flat_map(|batch| batch.ends.iter().zip(&batch.labels)));
+        for (sequence, place) in sequences.iter().zip(places) {
+            prop_assert_eq!(path(&batch, *all[place].0), &sequence[..]);
+            prop_assert_eq!(all[place].1, sequence);
+        }
+    }
+
+    #[test]
     fn the_cost_is_known_before_the_push(sequences in sequences()) {
         let mut packer = Packer::default();
         for sequence in &sequences {

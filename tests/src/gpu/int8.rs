@@ -15,7 +15,9 @@ use super::{load_rank, sequences};
 use crate::support::adapters::{adapter, compare_mixed};
 use crate::support::assay::{self, golden_rows, jsonl, score, token_ids};
 use crate::support::folder::{ModelFolder, WEIGHTS};
-use crate::support::language_head::{LANGUAGE_MODEL, answer, bits, expected_logits, open_for_labels, questions};
+use crate::support::language_head::{
+    LANGUAGE_MODEL, LabeledSequence, answer, bits, expected_logits, open_for_labels, questions,
+};
 use crate::support::prefix_pool::{dialogue, metric, models, served_scores};
 use crate::support::process::read_bytes;
 use crate::support::replica;
@@ -190,9 +192,13 @@ fn a_judge_is_close_to_hugging_face_and_keeps_its_bits_with_more_questions_than_
             assert!((mass - expected.mass()).abs() < 0.05, "{mass}, not {}", expected.mass());
         }
 
-        let many: Vec<_> = rows.iter().cycle().take(tokens / 8 + 3).cloned().collect();
-        let expected: Vec<_> = answers.iter().cycle().take(many.len()).cloned().collect();
-        assert_eq!(bits(&answer(&replica, &questions(&many))), bits(&expected));
+        // the longest first, so that the results must be put back in order
+        let ids = token_ids(&rows[0]);
+        let prefix = |len: usize| LabeledSequence::new(&json!({ "input_ids": ids[..len] }), &rows[0]);
+        let many: Vec<_> = (0..tokens / 8 + 3).map(|shorter| prefix(ids.len() - shorter)).collect();
+        let together = answer(&replica, &many);
+        assert_eq!(bits(&together[..1]), bits(&answers[..1]));
+        assert_eq!(bits(&together[many.len() - 1..]), bits(&answer(&replica, &many[many.len() - 1..])));
     });
 }
 

@@ -151,13 +151,14 @@ impl DeviceModel {
             return self.start(DevicePlan::new(batch, self.split_limits), pass);
         }
 
+        let (parts, places) = batch.split_sequences(self.compute.max_second_rows());
         let mut pending = Vec::new();
-        for part in batch.split_sequences(self.compute.max_second_rows()) {
+        for part in parts {
             let mut plan = DevicePlan::new(&part.with_second_rows(), self.split_limits);
             plan.second_rows = plan.pooled_rows;
             pending.push(self.start(plan, pass)?);
         }
-        Ok(Pending::concat(pending))
+        Ok(Pending::concat(pending).map(move |partials| partials.select(&places)))
     }
 
     /// Completes a plan and enqueues it.

@@ -1,8 +1,8 @@
 //! The check at load: steps that show whether the GPUs of a replica compute what the CPU does.
 //!
 //! The ranks compute them as [`Pass::LoadCheck`], with the weights, buffers and communicator that they serve with.
-//! - A few conversations with a shared prompt must be close to the CPU's results. The CPU computes in f32, or in
-//!   int8 if the GPUs do, and rounds queries and keys as the GPUs do.
+//! - A few conversations with a shared prompt must be close to the CPU's results. The CPU computes in f32 or in int8,
+//!   and rounds queries and keys as the GPUs do.
 //! - So must the logits and the parts of the vocabulary that a language model's head computes from these layers.
 //! - In a full step, they and the sequences around them must keep their bits. This covers large matmuls, long tiles and
 //!   the overlap of communication and computation.
@@ -54,7 +54,8 @@ const ADAPTER_TOKENS: usize = 24;
 // === impl LoadCheck ===
 
 impl LoadCheck {
-    /// Creates the check for the steps of `compute`. Reads the first layers, and computes them on the threads of the calling rayon pool.
+    /// Creates the check for the steps of `compute`. Reads the first layers, and computes them with its arithmetic, on the
+    /// threads of the calling rayon pool.
     ///
     /// # Errors
     /// If a tensor is missing or invalid.

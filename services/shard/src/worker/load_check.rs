@@ -38,7 +38,8 @@ pub(super) fn get_or_compute(options: &WorkerOptions) -> Result<Option<Arc<LoadC
         weights: ranks.weights.clone(),
         checksums: options.files.checksums.clone(),
         dtype: compute.dtype,
-        arithmetic: compute.arithmetic,
+        // int8 rounds differently for each number of ranks, and two roundings are further apart than one and f32
+        arithmetic: if ranks.world_size == 1 { compute.arithmetic } else { Arithmetic::Float },
         step_tokens: options.step_tokens,
     };
     let mut checks = CHECKS.lock();
@@ -51,7 +52,7 @@ pub(super) fn get_or_compute(options: &WorkerOptions) -> Result<Option<Arc<LoadC
     let pool = pool.map_err(|error| Error::Threads { rank: 0, problem: error.to_string() })?;
     let _phase = Phase::start("computing the CPU's side of the check at load".to_owned(), false);
     let started = Instant::now();
-    let compute = Compute { step_tokens: key.step_tokens, ..*compute };
+    let compute = Compute { arithmetic: key.arithmetic, step_tokens: key.step_tokens, ..*compute };
     let check = Arc::new(pool.install(|| LoadCheck::new(&key.config, &key.weights, &compute))?);
     tracing::info!("the CPU has computed its side of the check at load in {:.1?}", started.elapsed());
 

@@ -62,8 +62,10 @@ pub struct GpuReport {
     pub name: String,
     /// Free memory in bytes.
     pub free_bytes: usize,
-    /// Known faults of the libraries on this GPU, and faults of int8, which is never a default.
-    pub warnings: Vec<String>,
+    /// A known fault of the libraries on this GPU, with its remedy.
+    pub warning: Option<String>,
+    /// The state of int8, or its fault. The other dtypes do not depend on it.
+    pub int8: Result<String, String>,
     /// Number of checks of kernels.
     pub checks: usize,
     /// Largest error of the checks that hold, as a fraction of its limit.

@@ -129,7 +129,7 @@ fn check_gpus(machine: &Arc<dyn CudaMachine>, ordinals: &[usize]) -> Vec<Finding
 }
 
 fn judge_gpu(ordinal: usize, report: GpuReport) -> Vec<Finding> {
-    let GpuReport { name, free_bytes, warnings, checks, largest_error, failures } = report;
+    let GpuReport { name, free_bytes, warning, int8, checks, largest_error, failures } = report;
     let gpu = format!("cuda:{ordinal}: {name}, {:.1} GiB free", free_bytes as f64 / f64::from(1 << 30));
 
     let mut findings = vec![if failures.is_empty() {
@@ -139,7 +139,11 @@ fn judge_gpu(ordinal: usize, report: GpuReport) -> Vec<Finding> {
         Finding::error(format!("{gpu}: {} of {checks} checks fail", failures.len()), WRONG_KERNEL_HINT)
     }];
     findings.extend(failures.iter().map(|failure| Finding::error(format!("cuda:{ordinal}: {failure}"), "")));
-    findings.extend(warnings.iter().map(|warning| Finding::warning(format!("cuda:{ordinal}: {warning}"), ERRORS_HINT)));
+    findings.push(match int8 {
+        Ok(state) => Finding::ok(format!("cuda:{ordinal}: {state}")),
+        Err(fault) => Finding::warning(format!("cuda:{ordinal}: {fault}"), ERRORS_HINT),
+    });
+    findings.extend(warning.map(|warning| Finding::warning(format!("cuda:{ordinal}: {warning}"), ERRORS_HINT)));
     findings
 }
 

@@ -56,19 +56,22 @@ fn known_fault(gpu: &Gpu) -> Result<Option<String>> {
     Ok(cublaslt::installed_version()?.known_fault(major))
 }
 
-/// Returns the reason why int8 fails on a GPU that should have it. Other dtypes do not depend on it.
-fn int8_fault(gpu: &Gpu, ordinal: usize) -> Option<String> {
-    gpu.check_has_int8().ok()?;
+/// Returns [`GpuReport::int8`].
+fn check_int8(gpu: &Gpu, ordinal: usize) -> Result<String, String> {
+    if gpu.check_has_int8().is_err() {
+        return Ok("--dtype int8 is not available on this GPU".to_owned());
+    }
+
     let run = || {
         let compute = Compute::new(Device::Cuda(ordinal), None, 0)?.with_arithmetic(Arithmetic::Int8)?;
         checks::int8::check_kernels(&CudaDevice::open(ordinal, &compute, Arc::new(Solo))?)
     };
-
-    let problem = match run() {
-        Ok(checks) => checks.iter().find(|check| !check.holds())?.to_string(),
+    let problem = match run().map(|checks| checks.into_iter().find(|check| !check.holds())) {
+        Ok(None) => return Ok("the kernels for --dtype int8 have the CPU's bits".to_owned()),
+        Ok(Some(check)) => check.to_string(),
         Err(error) => error.to_string(),
     };
-    Some(format!("--dtype int8 does not work on this GPU: {problem}"))
+    Err(format!("--dtype int8 does not work on this GPU: {problem}"))
 }
 
 // === impl LocalMachine ===
@@ -113,7 +116,8 @@ impl CudaMachine for LocalMachine {
         Ok(GpuReport {
             name: gpu.name()?,
             free_bytes,
-            warnings: known_fault(&gpu)?.into_iter().chain(int8_fault(&gpu, ordinal)).collect(),
+            warning: known_fault(&gpu)?,
+            int8: check_int8(&gpu, ordinal),
             checks: results.len(),
             largest_error: held.iter().map(fraction_of_limit).fold(0.0, f64::max),
             failures: failed.into_iter().map(Check::to_string).collect(),

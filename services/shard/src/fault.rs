@@ -74,8 +74,8 @@ pub enum Fault {
     /// The scores differ from a file of known answers, as this text says.
     #[error(
         "the scores miss {0}; check the weights, the chat template and the device, or correct or remove the file if the \
-         model has changed; if the cause is the rounding of bf16, add rows whose scores lie further apart, or raise \
-         their tolerance"
+         model has changed; if the cause is the rounding of bf16 or int8, add rows whose scores lie further apart, or \
+         raise their tolerance"
     )]
     KnownAnswers(String),
     /// The scores differ from those of the model card, as this text says.

@@ -161,7 +161,8 @@ fn roofline(config: &Config, ranks: usize, request: &PlanRequest) -> f64 {
     }
 
     if request.dtype == PlanDtype::Int8 {
-        // Sums take 4 bytes, and rounded inputs one. Only a single rank without adapters fuses their conversions.
+        // These bytes come on top. A separate kernel moves 3 for each input that it rounds, and 6 for each sum that it
+        // scales, and the residual stream has f32. The fused kernels of the crate `model` spare most of that.
         let is_fused = ranks == 1.0 && request.adapter_count == 0 && config.delta_rule.is_none();
         let [own, shared] = if is_fused { [3.0 * intermediate, 10.0] } else { [15.0 * intermediate, 26.0] };
         memory_bytes += layers * ((own + 9.0 * queries + 12.0 * keys) / ranks + shared * hidden);

@@ -123,7 +123,7 @@ impl BenchFigures {
         ensure!(
             (min_share..=1.0).contains(&speed.share),
             "{:.0} computed tokens/s are {:.2} % of what {} can do: check that --gpu and --bench-on match the \
-             benchmark, and that it ran at full load",
+             benchmark, as --dtype must, and that it ran at full load",
             self.computed_tokens_per_second,
             speed.share * 100.0,
             request.gpu.name

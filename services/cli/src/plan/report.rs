@@ -3,7 +3,7 @@
 use architecture::Config;
 use serde::Serialize;
 
-use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanRequest, Speed, cheapest};
+use super::capacity::{Basis, CUDA_OVERHEAD_GIB, ConversationShape, Layout, PlanDtype, PlanRequest, Speed, cheapest};
 use crate::screen::{render_table, table};
 
 /// The layouts for a load.
@@ -66,7 +66,10 @@ impl PlanReport {
                  memory"
                     .to_owned()
             }
-            None => "none of these is possible: use larger GPUs, more GPUs, or a smaller --max-batch-tokens".to_owned(),
+            None => {
+                let int8 = if request.dtype == PlanDtype::Int8 { "" } else { "--dtype int8, " };
+                format!("none of these is possible: use larger GPUs, more GPUs, {int8}or a smaller --max-batch-tokens")
+            }
         };
         let adapters = match request.adapter_count {
             0 => String::new(),

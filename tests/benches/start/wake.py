@@ -15,6 +15,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import astuple, dataclass
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -43,6 +44,8 @@ class Times:
     """The seconds of a command. With two GPUs, the fake's work on one hides the host's work for the other."""
 
     host: float
+    reading: float
+    """The part of the host's time that lies between two copies: it reads and checks the next panel of weights."""
     allocations: float
     copies: float
     kernels: float
@@ -77,7 +80,8 @@ class Server:
         fake = {"allocation": 0.0, "copy": 0.0, "kernel": 0.0}
         for begin, end, name in spans:
             fake[name if name in fake else "kernel"] += end - begin
-        return Times(seconds - covered_seconds(spans), *fake.values())
+        reading = sum(max(0.0, later[0] - span[1]) for span, later in pairwise(spans) if span[2] == later[2] == "copy")
+        return Times(seconds - covered_seconds(spans), reading, *fake.values())
 
 
 def read_spans(timeline: Path, offset: int) -> list[tuple[float, float, str]]:
@@ -134,7 +138,7 @@ def serve(assay: str, model: Path, flags: list[str], has_etcd: bool) -> Iterator
 
 def report(name: str, rounds: list[Times], size: int | None = None) -> None:
     medians = [statistics.median(column) for column in zip(*map(astuple, rounds), strict=True)]
-    rate = f"{size / 1e9 / medians[0]:6.2f} GB/s" if size else ""
+    rate = f"{size / 1e9 / (medians[1] or medians[0]):6.2f} GB/s" if size else ""
     print(f"{name:36}{''.join(f'{seconds:12.3f}' for seconds in medians)}{rate}", flush=True)
 
 
@@ -172,7 +176,7 @@ def main() -> None:
         folder = Path(temporary)
         install_fakes(folder)
         size = write_large_model(folder / "model") if args.cases else 0
-        columns = "".join(f"{name:>12}" for name in ("host", "allocations", "copies", "kernels"))
+        columns = "".join(f"{name:>12}" for name in ("host", "reading", "allocations", "copies", "kernels"))
         for assay in args.binaries:
             print(f"\n{assay}, {size / 1e9:.2f} GB\n{'medians in seconds':36}{columns}", flush=True)
             measure_cycles(assay, args.cycles)

@@ -7,7 +7,7 @@ use crate::cache::PageBytes;
 use crate::compute::Compute;
 use crate::error::Result;
 use crate::pool_size::PoolSize;
-use crate::weights::{AdapterRanks, DeviceMatrix};
+use crate::weights::{AdapterRanks, DeviceMatrix, MATRIX_ALIGNMENT};
 
 /// GPU memory of a rank in bytes, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,8 +101,6 @@ const NCCL_BYTES_PER_RANK: usize = 512 << 20;
 const RESERVE_BYTES: usize = 256 << 20;
 /// Granularity of the driver's allocations.
 const ALLOCATION_GRANULARITY: usize = 2 << 20;
-/// Alignment of matrices, as the fastest loads need it.
-pub(crate) const MATRIX_ALIGNMENT: usize = 256;
 
 // === impl Footprint ===
 

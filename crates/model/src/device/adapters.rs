@@ -15,10 +15,10 @@ use super::source::RANDOM_WEIGHT_RANGE;
 use super::source::WeightSource;
 use super::{Device, DeviceAddress, MatrixView, Memory};
 use crate::error::{Error, Result};
-use crate::footprint::{MATRIX_ALIGNMENT, RANK_STEP, adapters_bytes, inner_bytes, rate_columns};
+use crate::footprint::{RANK_STEP, adapters_bytes, inner_bytes, rate_columns};
 use crate::numbers::to_bytes;
 use crate::weights::device_layout::StoredUpdate;
-use crate::weights::{AdapterRanks, Weights};
+use crate::weights::{AdapterRanks, MATRIX_ALIGNMENT, Weights};
 
 /// The updates of a layer's projections.
 #[derive(Debug, Clone, Copy, Default)]

@@ -27,13 +27,12 @@ use super::source::WeightSource;
 use super::{Device, DeviceAddress, Matrix, Memory, WeightShape};
 use crate::compute::Compute;
 use crate::error::{Error, Result};
-use crate::footprint::MATRIX_ALIGNMENT;
 #[cfg(feature = "trial")]
 use crate::layers::ScoreHead;
 use crate::layers::ScoreHeads;
 use crate::pass::Pass;
 use crate::weights::device_layout::ReadPanel;
-use crate::weights::{DeviceMatrix, MatrixFormat};
+use crate::weights::{DeviceMatrix, MATRIX_ALIGNMENT, MatrixFormat};
 
 /// Loads weights to a device and collects their allocations.
 pub(crate) struct DeviceLoader<'a> {

@@ -3,7 +3,9 @@
 use architecture::{Dtype, MatrixSlice, ModelShard};
 
 use crate::compute::Compute;
-use crate::footprint::MATRIX_ALIGNMENT;
+
+/// Alignment of matrices, as the fastest loads need it.
+pub(crate) const MATRIX_ALIGNMENT: usize = 256;
 
 /// The format of a matrix in a GPU's memory, and of the rows that are multiplied with it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -185,8 +185,7 @@ impl StepBuffers<usize> {
         let delta = shard.delta_rule.map(|sizes| DeltaRuleBytes::new(sizes, element_bytes, rows)).unwrap_or_default();
 
         let is_int8 = compute.has_int8_on_device();
-        let terms =
-            if is_int8 { (compute.step_rows() + compute.max_second_rows()).next_multiple_of(MATMUL_ROWS) } else { 0 };
+        let terms = if is_int8 { max_matmul_rows(compute) } else { 0 };
         let (outputs, inputs): (Vec<_>, Vec<_>) = shard.matrix_shapes().into_iter().unzip();
 
         let sizes = Self {
@@ -233,6 +232,11 @@ impl AdapterRanks {
     pub fn gpu_bytes(&self, config: &Config, world_size: usize, dtype: Dtype) -> Result<usize> {
         Ok(adapter_bytes(&ModelShard::new(config, 0, world_size)?, dtype.size(), self))
     }
+}
+
+/// Returns the number of rows of a step's largest matmul, padded to whole tiles. In int8, each second row has two terms.
+pub(crate) fn max_matmul_rows(compute: &Compute) -> usize {
+    (compute.step_rows() + compute.max_second_rows()).next_multiple_of(MATMUL_ROWS)
 }
 
 /// Returns the size of the allocation of a matrix.

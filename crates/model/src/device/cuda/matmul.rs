@@ -35,7 +35,7 @@ use super::{CudaDevice, Gpu, failed};
 use crate::compute::Compute;
 use crate::device::{DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::{Error, Result};
-use crate::footprint::MATMUL_ROWS;
+use crate::footprint::{MATMUL_ROWS, max_matmul_rows};
 use crate::weights::MatrixFormat;
 
 /// cuBLASLt on one GPU, for the stream of one rank.
@@ -144,7 +144,7 @@ impl Matmuls {
             workspace: gpu.allocate(WORKSPACE_BYTES)?,
             dtype,
             format: MatrixFormat::of_projections(compute),
-            step_rows: (compute.step_rows() + compute.max_second_rows()).next_multiple_of(MATMUL_ROWS),
+            step_rows: max_matmul_rows(compute),
             max_rows: step_tokens.max(MIN_TRIAL_ROWS).next_multiple_of(MATMUL_ROWS),
             multiprocessors_beside_nccl: nccl_multiprocessors
                 .map(|count| other_multiprocessors(gpu, count))

@@ -62,10 +62,8 @@ impl Weights {
             let scales = matrix.scales_offset() + row * size_of::<f32>();
             sink(scales, rows.len() * size_of::<f32>(), &mut |panel| read(panel, |strip| cast_slice(&strip.scales)))?;
 
-            // a copy from another GPU is progress too
             if strips.is_empty() {
-                tensor.file.progress.count_read(rows.len() * file_row_bytes);
-                tensor.file.progress.check_cancelled()?;
+                tensor.file.count_copied(rows.len() * file_row_bytes)?;
             }
         }
         Ok(())

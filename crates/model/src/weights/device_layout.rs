@@ -136,10 +136,8 @@ impl Weights {
             };
             sink(rows_before * device_row_bytes, rows.len() * device_row_bytes, &mut read)?;
 
-            // a copy from another GPU is progress too
             if !is_read {
-                tensor.file.progress.count_read(rows.len() * file_row_bytes);
-                tensor.file.progress.check_cancelled()?;
+                tensor.file.count_copied(rows.len() * file_row_bytes)?;
             }
         }
         Ok(())

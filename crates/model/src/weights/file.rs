@@ -216,6 +216,13 @@ impl WeightFile {
         Ok(0)
     }
 
+    /// Counts bytes that a GPU has copied from another one in place of reading them, because that is progress too.
+    #[cfg(any(feature = "cuda", feature = "host-kernels"))]
+    pub(super) fn count_copied(&self, bytes: usize) -> Result<()> {
+        self.progress.count_read(bytes);
+        self.progress.check_cancelled()
+    }
+
     fn changed(&self, finding: &str) -> Error {
         let problem = format!("{finding}, but each step reads weights from it: restore the file, and start again");
         Error::File { file: self.path.clone(), problem }

@@ -2,7 +2,7 @@
 
 pub(crate) mod int8;
 
-use architecture::{DeltaRuleSizes, Dtype, ModelShard};
+use architecture::{Activation, DeltaRuleSizes, Dtype, ModelShard};
 
 #[cfg(feature = "cuda")]
 use super::KernelSet;
@@ -571,6 +571,14 @@ impl Kernels<'_> {
 
     fn launch_unless_empty(&self, launch: &Launch<'_>) -> Result<()> {
         if launch.grid.contains(&0) { Ok(()) } else { self.device.launch(launch) }
+    }
+}
+
+/// Returns the argument `gelu` of the gated kernels for a model.
+pub(crate) fn has_gelu(shard: &ModelShard) -> bool {
+    match shard.blueprint().activation {
+        Activation::GeluTanh => true,
+        Activation::Silu => false,
     }
 }
 

@@ -16,7 +16,7 @@ use pulp::bytemuck::{cast_slice, pod_read_unaligned};
 use super::rows::gated_reference;
 use super::{Check, KernelComparison, Sample, TestDevice, rms_norm, uniform};
 use crate::device::kernels::int8::{Int8Buffers, Int8Kernels, Int8Operand, Terms};
-use crate::device::kernels::{Fill, Norm};
+use crate::device::kernels::{Fill, Norm, has_gelu};
 use crate::device::{Device, DeviceAddress, Matrix, Memory, WeightShape};
 use crate::error::Result;
 use crate::footprint::MATMUL_ROWS;
@@ -52,7 +52,7 @@ struct Int8Check<'a> {
 /// If the device fails.
 pub(crate) fn check_shard(device: &dyn Device, shard: &ModelShard, terms: Terms) -> Result<Vec<Check>> {
     let hidden = shard.config.hidden;
-    let gelu = shard.blueprint().activation == architecture::Activation::GeluTanh;
+    let gelu = has_gelu(shard);
     let gate_up = WeightShape { output: 2 * shard.intermediate, input: hidden };
 
     let mut checks = check_shape(device, gate_up, SumReader::Gated { gelu }, terms)?;

@@ -4,6 +4,7 @@
 //! It gives the bits of the separate kernels, and moves about half as many bytes.
 
 use super::DeviceModel;
+use crate::device::kernels::has_gelu;
 use crate::device::kernels::int8::Int8Operand;
 use crate::device::layers::DeviceLayer;
 use crate::device::plan::DeviceStep;
@@ -51,7 +52,7 @@ impl DeviceModel {
         kernels.norm(&norm, sums, buffers.input_of(&layer.gate_up))?;
 
         let sums = kernels.multiply(&layer.gate_up, buffers)?;
-        kernels.gated(sums, buffers.input_of(&layer.down), self.has_gelu())?;
+        kernels.gated(sums, buffers.input_of(&layer.down), has_gelu(&self.shard))?;
 
         let sums = kernels.multiply(&layer.down, buffers)?;
         let reduction = self.reduction_after_mlp(layer, &rows.range, stream, next_layer.norms.before_attention);

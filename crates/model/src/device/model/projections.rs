@@ -1,11 +1,9 @@
 //! The projections of a layer, with the updates by adapters, and the MLP.
 
-use architecture::Activation;
-
 use super::DeviceModel;
 use crate::device::adapters::Updates;
-use crate::device::kernels::Gated;
 use crate::device::kernels::int8::{Int8Buffers, Int8Kernels, Int8Operand, Terms};
+use crate::device::kernels::{Gated, has_gelu};
 use crate::device::layers::DeviceLayer;
 use crate::device::plan::ProjectedRows;
 use crate::device::{DeviceAddress, Matrix, MatrixView};
@@ -80,9 +78,13 @@ impl DeviceModel {
         if layer.gate_up.format == MatrixFormat::Int8 {
             // this kernel has the bits of the fused route
             let kernels = self.int8_kernels(rows);
-            kernels.gated(Int8Operand::bf16(gate_up, 2 * width), Int8Operand::bf16(out, width), self.has_gelu())?;
+            kernels.gated(
+                Int8Operand::bf16(gate_up, 2 * width),
+                Int8Operand::bf16(out, width),
+                has_gelu(&self.shard),
+            )?;
         } else {
-            self.kernels().gated(&Gated { gate_up, out, width, gelu: self.has_gelu() }, rows.range.len())?;
+            self.kernels().gated(&Gated { gate_up, out, width, gelu: has_gelu(&self.shard) }, rows.range.len())?;
         }
 
         let down = Projection { matrix: layer.down, updates: &[layer.updates.down] };
@@ -96,12 +98,5 @@ impl DeviceModel {
 
     pub(super) fn int8_buffers(&self) -> Int8Buffers {
         Int8Buffers { rounded: self.buffers.rounded, row_scales: self.buffers.row_scales, sums: self.buffers.sums }
-    }
-
-    pub(super) fn has_gelu(&self) -> bool {
-        match self.shard.blueprint().activation {
-            Activation::GeluTanh => true,
-            Activation::Silu => false,
-        }
     }
 }

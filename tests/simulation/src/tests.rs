@@ -13,6 +13,7 @@ use crate::workload::{Conversations, random_conversation, random_group, random_t
 use crate::world::{CacheShape, ClientTenant, ClusterShape, Simulation};
 
 mod batch_end;
+mod pins;
 mod prefix_cache;
 mod recovery;
 mod slow_replicas;

@@ -92,6 +92,9 @@ pub(crate) struct Simulation {
 
     /// The generation that replicas load when they start, unless one is promoted.
     pub(crate) generation: u64,
+    /// The generations that each process holds, that of its settings first. Neighbouring replicas form a process. If it
+    /// is empty, each replica is a process of its own.
+    pub(crate) held_generations: Vec<u64>,
     /// Replicas that are still to be restarted, one after another.
     pub(crate) restart_queue: VecDeque<usize>,
     replacement: Option<SimulatedReplacement>,
@@ -222,6 +225,7 @@ impl Simulation {
             hold: None,
             served_by_revision: BTreeMap::new(),
             generation: 1,
+            held_generations: Vec::new(),
             restart_queue: VecDeque::new(),
             replacement: None,
             is_thorough: true,

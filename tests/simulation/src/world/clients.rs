@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dispatch::{
     AdmissionError, ComputedScore, Event, Item, LaneId, RequestId, ScoringFailure, ScoringOutcome, ScoringRequest,
-    TenantId,
+    TenantId, Version,
 };
 use protocol::{Disagreement, Piece, PieceId, ReplicaAnswer, Tag, Tail, Weight};
 
@@ -23,6 +23,8 @@ pub(crate) struct ClientRecords {
     without_gateway: usize,
     /// The lane of new requests; `None` for a random one.
     pub(crate) lane: Option<u64>,
+    /// The generation to which the key of a tenant is pinned.
+    pub(crate) pins: BTreeMap<&'static str, u64>,
     /// True if a result was ever corrupted, so that disagreements are expected.
     pub(super) had_wrong_results: bool,
 
@@ -79,8 +81,8 @@ struct TrackedRequest {
 
     answered: BTreeSet<ConversationIndex>,
     scores: u64,
-    /// The generation of its scores.
-    generation: Option<u64>,
+    /// The version of its scores.
+    version: Option<Version>,
 }
 
 /// The position of a conversation in its request.
@@ -139,7 +141,7 @@ impl ClientRequest {
         indexes
     }
 
-    fn to_scoring_request(&self, id: RequestId) -> ScoringRequest {
+    fn to_scoring_request(&self, id: RequestId, generation: Option<u64>) -> ScoringRequest {
         let prompt_tokens = self.episode.as_ref().map(|episode| episode.prompt_tokens);
         ScoringRequest {
             id,
@@ -153,7 +155,7 @@ impl ClientRequest {
             items: self.items.iter().map(|item| Item::new(item, prompt_tokens.unwrap_or(item[0].len() / 2))).collect(),
             traceparent: Arc::default(),
             adapter: Arc::default(),
-            generation: None,
+            generation,
         }
     }
 }
@@ -194,10 +196,10 @@ impl ClientRecords {
         self.first_errors.entry(self.open[&id].request.tenant.name).or_insert_with(|| error.to_string());
     }
 
-    fn record_score(&mut self, id: RequestId, generation: u64, now: Micros) {
+    fn record_score(&mut self, id: RequestId, version: &Version, now: Micros) {
         let tracked = self.open.get_mut(&id).unwrap();
-        let first_generation = *tracked.generation.get_or_insert(generation);
-        assert_eq!(first_generation, generation, "one request has scores of several versions");
+        let first_version = tracked.version.get_or_insert_with(|| version.clone());
+        assert_eq!(first_version, version, "one request has scores of several versions");
         tracked.scores += 1;
 
         self.scores += 1;
@@ -280,8 +282,14 @@ impl Simulation {
             return;
         }
 
+        // A gateway applies pins, and reports that it is ready, only when it has read the registry.
+        let is_pinned = self.clients.pins.contains_key(request.tenant.name);
+        let takes_call = |gateway: &usize| {
+            let state = &self.gateways[*gateway];
+            state.core.is_some() && (state.has_read_registry || !is_pinned)
+        };
         let mut candidates = (preferred..self.gateways.len()).chain(0..preferred);
-        let Some(gateway) = candidates.find(|gateway| self.gateways[*gateway].core.is_some()) else {
+        let Some(gateway) = candidates.find(takes_call) else {
             return self.schedule(10_000, SimulationEvent::RetryRequest(request));
         };
 
@@ -290,7 +298,8 @@ impl Simulation {
         self.clients.without_gateway -= 1;
         self.gateways[gateway].unanswered += request.conversations();
 
-        let event = Event::Admit(request.to_scoring_request(id));
+        let pin = self.clients.pins.get(request.tenant.name).copied();
+        let event = Event::Admit(request.to_scoring_request(id, pin));
         let tracked = TrackedRequest {
             request,
             gateway,
@@ -299,7 +308,7 @@ impl Simulation {
             attempts: HashMap::new(),
             answered: BTreeSet::new(),
             scores: 0,
-            generation: None,
+            version: None,
         };
         self.clients.open.insert(id, tracked);
         self.handle_in_gateway(gateway, event);
@@ -414,7 +423,9 @@ impl Simulation {
         match &outcome.result {
             Ok(computed) => {
                 self.check_score(id, index, computed);
-                self.clients.record_score(id, computed.stamp.generation, self.now);
+                let version =
+                    Version { generation: computed.stamp.generation, fingerprint: Arc::clone(&computed.fingerprint) };
+                self.clients.record_score(id, &version, self.now);
             }
             Err(failure) => {
                 self.check_failure(id, index, failure);
@@ -450,6 +461,13 @@ impl Simulation {
         assert_eq!(computed.replica, self.replicas[link.replica].id, "a score of another replica");
         assert_eq!(computed.stamp.epoch, link.epoch, "a score of another epoch");
         assert!(self.now < tracked.request.deadline, "a score after the deadline");
+
+        if let Some(pin) = self.clients.pins.get(tracked.request.tenant.name) {
+            assert_eq!(generation, *pin, "a pinned key gets another generation");
+            let was_served =
+                self.served_by_revision.values().any(|served| *served == link.pod.version(served.generation));
+            assert!(was_served, "a pinned key gets numerics that were never served");
+        }
     }
 
     /// Checks that something has happened that explains a failure.
@@ -467,7 +485,7 @@ impl Simulation {
             ScoringFailure::TooLong { limit } => tracked.request.tokens(index).len() as u64 > *limit,
             // simulated replicas know of no rollbacks, and are no engines
             ScoringFailure::RolledBack | ScoringFailure::Engine(_) => false,
-            ScoringFailure::WeightsGone => self.had_faults && tracked.generation.is_some(),
+            ScoringFailure::WeightsGone => self.had_faults && tracked.version.is_some(),
             ScoringFailure::Disagreement(Disagreement::NotFinite) => {
                 tracked.request.tokens(index).contains(&POISON_TOKEN) || self.clients.had_wrong_results
             }

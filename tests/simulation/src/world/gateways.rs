@@ -39,6 +39,7 @@ pub(crate) struct SimulatedGateway {
 
     /// The last revision of the registry that it has received.
     pub(super) revision: u64,
+    pub(super) has_read_registry: bool,
     pub(super) last_update_arrival: Micros,
     pub(crate) served_version: Option<Version>,
 }

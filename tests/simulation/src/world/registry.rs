@@ -47,7 +47,10 @@ fn promotion(generation: Option<u64>) -> RegistryChange {
 // === impl Simulation ===
 
 impl Simulation {
-    pub(super) fn write_record(&mut self, replica: usize, record: RegisteredRank) {
+    pub(super) fn write_record(&mut self, replica: usize, mut record: RegisteredRank) {
+        let first_of_process = replica - replica % self.held_generations.len().max(1);
+        record.configured_replica = replica_name(first_of_process);
+
         self.records.insert(replica, record.clone());
         self.publish(&RegistryChange::Written(record));
     }
@@ -111,6 +114,7 @@ impl Simulation {
         let state = &mut self.gateways[update.gateway];
         if state.incarnation == update.incarnation {
             state.revision = update.revision;
+            state.has_read_registry |= matches!(update.change, RegistryChange::Reset(_));
             self.handle_in_gateway(update.gateway, Event::Registry(update.change));
         }
     }

@@ -70,6 +70,9 @@ impl Simulation {
 
     /// Returns the generation that a replica loads when it starts.
     pub(super) fn generation_to_load(&self, replica: usize) -> u64 {
+        if !self.held_generations.is_empty() {
+            return self.held_generations[replica % self.held_generations.len()];
+        }
         match &self.replacement {
             Some(replacement) if replacement.changing.contains(&replica_name(replica)) => replacement.new_generation,
             _ => self.promoted().unwrap_or(self.generation),

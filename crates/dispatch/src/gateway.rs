@@ -15,6 +15,7 @@ mod overdue;
 mod sending;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::iter;
 use std::time::Duration;
 
 use protocol::PieceId;
@@ -24,7 +25,7 @@ use crate::admission::{Admission, DrainRate};
 use crate::ledger::Ledger;
 use crate::membership::Membership;
 use crate::preferences::Preferences;
-use crate::queue::FairQueue;
+use crate::queue::{FairQueue, NextPiece};
 use crate::routing::Fleet;
 use crate::speeds::Speeds;
 use crate::{
@@ -54,8 +55,8 @@ pub struct Core {
     admission: Admission,
     ledger: Ledger,
     served_queue: FairQueue<PieceId>,
-    bound_queue: FairQueue<PieceId>,
-    /// The preferences of pieces in `served_queue`.
+    /// The queues of other versions than the served one, by generation. Those without pieces are removed.
+    bound_queues: BTreeMap<u64, FairQueue<PieceId>>,
     preferences: Preferences,
     /// Pieces that are in no queue until the time of their last attempt.
     delayed: BTreeMap<PieceId, Time>,
@@ -74,13 +75,13 @@ pub struct Core {
     moved_tokens: u64,
 }
 
-/// One of the two queues of a core.
+/// One of the queues of a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueKind {
     /// The queue for replicas of the version that is served.
     Served,
-    /// The queue of pieces whose request is bound to another version.
-    Bound,
+    /// The queue of pieces whose request is bound to another version, of this generation.
+    Bound(u64),
 }
 
 /// Statistics of a core.
@@ -145,7 +146,7 @@ impl Core {
             admission: Admission::new(settings.limits),
             ledger: Ledger::default(),
             served_queue: FairQueue::new(settings.step_tokens / 2),
-            bound_queue: FairQueue::new(settings.step_tokens / 2),
+            bound_queues: BTreeMap::new(),
             preferences: Preferences::default(),
             delayed: BTreeMap::new(),
             drain_rate: DrainRate::default(),
@@ -184,6 +185,7 @@ impl Core {
 
         self.send_waiting(now, &mut actions);
         self.report_demand(now, &mut actions);
+        self.bound_queues.retain(|_, queue| queue.pieces() > 0);
         actions
     }
 
@@ -240,8 +242,8 @@ impl Core {
             requests: self.ledger.request_count(),
             conversations: held.conversations,
             tokens: held.tokens,
-            waiting_tokens: self.served_queue.tokens() + self.bound_queue.tokens() + delayed_tokens,
-            waiting_pieces: self.served_queue.pieces() + self.bound_queue.pieces(),
+            waiting_tokens: self.queues().map(FairQueue::tokens).sum::<u64>() + delayed_tokens,
+            waiting_pieces: self.queues().map(FairQueue::pieces).sum(),
             sent_tokens: self.fleet.sent_tokens(),
             credits: self.fleet.balance(),
             known_prefixes: self.fleet.known_prefixes(),
@@ -368,27 +370,48 @@ impl Core {
 // === the queues ===
 
 impl Core {
-    fn queue(&self, kind: QueueKind) -> &FairQueue<PieceId> {
+    fn queues(&self) -> impl Iterator<Item = &FairQueue<PieceId>> {
+        iter::once(&self.served_queue).chain(self.bound_queues.values())
+    }
+
+    fn queue_kinds(&self) -> impl Iterator<Item = QueueKind> + use<> {
+        let bound = Vec::from_iter(self.bound_queues.keys().copied().map(QueueKind::Bound));
+        iter::once(QueueKind::Served).chain(bound)
+    }
+
+    fn queue(&self, kind: QueueKind) -> Option<&FairQueue<PieceId>> {
         match kind {
-            QueueKind::Served => &self.served_queue,
-            QueueKind::Bound => &self.bound_queue,
+            QueueKind::Served => Some(&self.served_queue),
+            QueueKind::Bound(generation) => self.bound_queues.get(&generation),
         }
     }
 
     fn queue_mut(&mut self, kind: QueueKind) -> &mut FairQueue<PieceId> {
-        match kind {
-            QueueKind::Served => &mut self.served_queue,
-            QueueKind::Bound => &mut self.bound_queue,
-        }
+        let QueueKind::Bound(generation) = kind else { return &mut self.served_queue };
+        let turn_tokens = self.step_tokens() / 2;
+        self.bound_queues.entry(generation).or_insert_with(|| FairQueue::new(turn_tokens))
     }
 
-    /// Returns the queue that a piece belongs in.
+    /// Returns the next piece of each tenant in a queue.
+    fn next_pieces(&self, kind: QueueKind) -> impl Iterator<Item = PieceId> {
+        self.queue(kind).into_iter().flat_map(FairQueue::next_pieces)
+    }
+
+    fn peek_tenant(&self, kind: QueueKind, tenant: &TenantId) -> Option<NextPiece<PieceId>> {
+        self.queue(kind)?.peek_tenant(tenant)
+    }
+
+    /// Returns the kind of the queue that a piece belongs in.
+    fn kind_of(&self, piece: PieceId) -> QueueKind {
+        QueueKind::for_version(self.ledger.version(piece), self.fleet.served())
+    }
+
     fn queue_for_piece(&mut self, piece: PieceId) -> &mut FairQueue<PieceId> {
-        self.queue_mut(QueueKind::for_version(self.ledger.version(piece), self.fleet.served()))
+        self.queue_mut(self.kind_of(piece))
     }
 
     fn has_waiting_pieces(&self) -> bool {
-        self.served_queue.pieces() > 0 || self.bound_queue.pieces() > 0
+        self.queues().any(|queue| queue.pieces() > 0)
     }
 
     /// Returns the size of the steps into which requests are split.
@@ -400,11 +423,12 @@ impl Core {
 // === impl QueueKind ===
 
 impl QueueKind {
-    const ALL: [Self; 2] = [Self::Served, Self::Bound];
-
     /// Returns the queue for the pieces of a request with this version. A request that has not begun has none.
     fn for_version(version: Option<&Version>, served: Option<&Version>) -> Self {
-        if version.is_none() || version == served { Self::Served } else { Self::Bound }
+        match version {
+            Some(version) if Some(version) != served => Self::Bound(version.generation),
+            _ => Self::Served,
+        }
     }
 }
 

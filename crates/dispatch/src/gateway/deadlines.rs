@@ -11,7 +11,7 @@ use super::Core;
 use crate::admission::is_predictable;
 use crate::ledger::RequestProgress;
 use crate::work_size::WorkSize;
-use crate::{AdmissionError, CoreAction, QueueKey, ScoringFailure, ScoringRequest, Time};
+use crate::{AdmissionError, CoreAction, FairQueue, QueueKey, ScoringFailure, ScoringRequest, Time};
 
 /// A deadline within this time is judged even if no request has waited yet.
 const MIN_HORIZON: Duration = Duration::from_secs(30);
@@ -125,7 +125,7 @@ impl Core {
     /// Returns the cost of this many waiting tokens, by the average of those that are not in `except`.
     fn queued_cost(&self, tokens: u64, except: WorkSize) -> u64 {
         let keys = self.admission.held().keys.saturating_sub(self.ledger.sent_work().total().keys + except.keys);
-        let waiting_tokens = (self.served_queue.tokens() + self.bound_queue.tokens()).saturating_sub(except.tokens);
+        let waiting_tokens = self.queues().map(FairQueue::tokens).sum::<u64>().saturating_sub(except.tokens);
 
         let share = (tokens as f64 / waiting_tokens.max(1) as f64).min(1.0);
         self.drain_rate.cost_model.cost_with_keys(tokens, (keys as f64 * share) as u64)

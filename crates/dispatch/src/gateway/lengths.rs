@@ -5,7 +5,7 @@
 
 use protocol::PieceId;
 
-use super::{Core, QueueKind};
+use super::Core;
 use crate::ledger::TrackedPiece;
 use crate::{CoreAction, ScoringFailure, Time};
 
@@ -14,14 +14,14 @@ use crate::{CoreAction, ScoringFailure, Time};
 impl Core {
     /// Fails the conversations of each tenant's next pieces that no replica holds.
     pub(super) fn fail_too_long(&mut self, now: Time, actions: &mut Vec<CoreAction>) {
-        for kind in QueueKind::ALL {
+        for kind in self.queue_kinds() {
             let has_exceeded = |piece: &PieceId| self.exceeded_limit(*piece).is_some();
-            let pieces = self.queue(kind).next_pieces().filter(has_exceeded);
+            let pieces = self.next_pieces(kind).filter(has_exceeded);
             let tenants: Vec<_> =
                 pieces.filter_map(|piece| Some(self.ledger.queue_key(piece)?.tenant.clone())).collect();
 
             for tenant in tenants {
-                while let Some(piece) = self.queue(kind).peek_tenant(&tenant).map(|next| next.piece)
+                while let Some(piece) = self.peek_tenant(kind, &tenant).map(|next| next.piece)
                     && let Some(limit) = self.exceeded_limit(piece)
                 {
                     self.fail_longer_than(now, piece, limit, actions);

@@ -1,7 +1,8 @@
 //! Sends waiting pieces to replicas, and reports demand to them.
 //!
 //! A request stays with the version that it began with, so that its scores can be compared. When another version is
-//! served, the waiting pieces of such requests move to the bound queue, and only replicas of their version get them.
+//! served, the waiting pieces of such requests move to the queue of their generation, and only replicas of their
+//! version get them.
 //! Requests for a generation that is not served wait there as well. If no replica of that version is left, a request
 //! without scores begins again with the version that is served.
 //!
@@ -19,7 +20,7 @@ use protocol::{Demand, PieceId, Weight};
 
 use super::{Core, QueueKind};
 use crate::routing::{PieceNeeds, to_credits};
-use crate::{CoreAction, ReplicaId, ScoringFailure, TenantId, Time, Version};
+use crate::{CoreAction, FairQueue, ReplicaId, ScoringFailure, TenantId, Time, Version};
 
 /// Credits that a replica grants for the pieces of one tenant.
 pub(super) struct TenantCredits {
@@ -41,9 +42,9 @@ const MAX_SEARCHED_TENANTS: usize = 16;
 impl Core {
     /// Sends pieces in the order of their queue as long as a replica has room.
     pub(super) fn send_waiting(&mut self, now: Time, actions: &mut Vec<CoreAction>) {
-        for kind in QueueKind::ALL {
+        for kind in self.queue_kinds() {
             while let Some(piece) = self.first_for_any_replica(kind) {
-                if kind == QueueKind::Bound && self.is_version_gone(piece) {
+                if kind != QueueKind::Served && self.is_version_gone(piece) {
                     self.restart_or_fail(now, piece, actions);
                 } else if !self.send_first(now, kind, piece, actions) {
                     break;
@@ -55,9 +56,9 @@ impl Core {
     /// Returns the first piece of a queue that may go to any replica with room. A conversation that is longer than a
     /// step, and a piece that waits for its prefix, need credits for their tenant. They do not hold up other tenants.
     fn first_for_any_replica(&self, kind: QueueKind) -> Option<PieceId> {
-        self.queue(kind).next_pieces().take(MAX_SEARCHED_TENANTS).find(|piece| {
+        self.next_pieces(kind).take(MAX_SEARCHED_TENANTS).find(|piece| {
             let is_for_any = self.awaited_replica(*piece).is_none() && !self.is_long(*piece);
-            is_for_any || (kind == QueueKind::Bound && self.is_version_gone(*piece))
+            is_for_any || (kind != QueueKind::Served && self.is_version_gone(*piece))
         })
     }
 
@@ -66,7 +67,7 @@ impl Core {
         let Some(mut needs) = self.piece_needs(piece) else { return false };
 
         let replica = match (kind, self.ledger.version(piece)) {
-            (QueueKind::Bound, Some(version)) => self.fleet.choose_with_version(version, needs),
+            (QueueKind::Bound(_), Some(version)) => self.fleet.choose_with_version(version, needs),
             _ => {
                 let is_small = needs.tokens() <= self.step_tokens() / URGENT_DIVISOR;
                 let is_behind =
@@ -126,7 +127,7 @@ impl Core {
         }
 
         // The replicas that may take the next piece may know nothing of it.
-        if demand.tokens == 0 && self.queue(kind).peek_tenant(tenant).is_some() {
+        if demand.tokens == 0 && self.peek_tenant(kind, tenant).is_some() {
             self.unreported.insert(tenant.clone());
         }
         self.fleet.grant(now, replica, -to_credits(unused));
@@ -155,7 +156,7 @@ impl Core {
 
     /// Returns the first piece of a tenant, if the replica may get it.
     fn first_in_turn(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<PieceId> {
-        let first = self.queue(kind).peek_tenant(tenant)?.piece;
+        let first = self.peek_tenant(kind, tenant)?.piece;
         self.may_take(kind, replica, first).then_some(first)
     }
 
@@ -167,7 +168,7 @@ impl Core {
                 self.fleet.may_take(replica, needs)
                     && self.awaited_replica(piece).is_none_or(|awaited| awaited == replica)
             }
-            QueueKind::Bound => self.fleet.announcement(replica).is_some_and(|announcement| {
+            QueueKind::Bound(_) => self.fleet.announcement(replica).is_some_and(|announcement| {
                 self.ledger.version(piece) == Some(&announcement.version)
                     && announcement.holds(needs.max_conversation_tokens)
             }),
@@ -268,12 +269,12 @@ impl Core {
     pub(super) fn report_demand(&mut self, now: Time, actions: &mut Vec<CoreAction>) {
         if now >= self.next_report && self.has_waiting_pieces() {
             self.next_report = now + REPORT_INTERVAL;
-            self.unreported.extend(self.served_queue.tenants().chain(self.bound_queue.tenants()).cloned());
+            self.unreported.extend(Vec::from_iter(self.queues().flat_map(FairQueue::tenants).cloned()));
             self.let_calls_pass_long_pieces();
         }
 
         for tenant in mem::take(&mut self.unreported) {
-            for kind in QueueKind::ALL {
+            for kind in self.queue_kinds() {
                 self.report_tenant_demand(kind, &tenant, REPORT_TARGETS, actions);
             }
         }
@@ -281,8 +282,8 @@ impl Core {
 
     /// Lets the other calls of a tenant go before a long piece, for which no replica may have room for many steps.
     fn let_calls_pass_long_pieces(&mut self) {
-        for kind in QueueKind::ALL {
-            let long_pieces = self.queue(kind).next_pieces().filter(|piece| self.is_long(*piece));
+        for kind in self.queue_kinds() {
+            let long_pieces = self.next_pieces(kind).filter(|piece| self.is_long(*piece));
             let keys: Vec<_> = long_pieces.filter_map(|piece| self.ledger.queue_key(piece).cloned()).collect();
             for key in keys {
                 self.queue_mut(kind).skip_turn(&key.tenant);
@@ -303,11 +304,11 @@ impl Core {
         count: usize,
         actions: &mut Vec<CoreAction>,
     ) {
-        let Some(next) = self.queue(kind).peek_tenant(tenant) else { return };
+        let Some(next) = self.peek_tenant(kind, tenant) else { return };
         let Some(needs) = self.piece_needs(next.piece) else { return };
 
         let replicas = match (kind, self.ledger.version(next.piece)) {
-            (QueueKind::Bound, Some(version)) => self.fleet.open_with_version(version).collect(),
+            (QueueKind::Bound(_), Some(version)) => self.fleet.open_with_version(version).collect(),
             // That replica was told when the piece arrived.
             _ if self.awaited_replica(next.piece).is_some() => return,
             _ => self.fleet.choose_report_targets(needs, count),
@@ -340,7 +341,7 @@ impl Core {
 
     /// Returns the demand of a tenant in one queue for a replica; None if nothing waits that it may get.
     fn demand(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<Demand> {
-        let queued = self.queue(kind).peek_tenant(tenant)?;
+        let queued = self.peek_tenant(kind, tenant)?;
         let piece = self.next_for_replica(kind, tenant, replica)?;
         let progress = self.ledger.progress(piece)?;
         let may_take_first = self.may_take(kind, replica, queued.piece);
@@ -392,7 +393,7 @@ impl Core {
         }
 
         for piece in self.ledger.pieces_of(request) {
-            self.move_piece(piece, QueueKind::Bound, QueueKind::Served);
+            self.move_piece(piece, self.kind_of(piece), QueueKind::Served);
         }
         self.ledger.clear_version(request);
     }

@@ -255,13 +255,19 @@ impl Core {
         }
     }
 
-    /// Returns the waiting pieces by tenant.
+    /// Returns the waiting pieces of all generations by tenant.
     pub fn waiting(&self, now: Time) -> impl Iterator<Item = TenantBacklog<'_>> {
-        self.served_queue.backlogs().map(move |(tenant, backlog)| {
-            let oldest_admitted_at = backlog.oldest.and_then(|piece| self.ledger.admitted_at(piece));
-            let oldest = oldest_admitted_at.map_or(Duration::ZERO, |admitted_at| now.since(admitted_at));
-            TenantBacklog { tenant, tokens: backlog.tokens, pieces: backlog.pieces, oldest }
-        })
+        let mut by_tenant = BTreeMap::new();
+        for (tenant, backlog) in self.queues().flat_map(FairQueue::backlogs) {
+            let empty = TenantBacklog { tenant, tokens: 0, pieces: 0, oldest: Duration::ZERO };
+            let sum = by_tenant.entry(tenant).or_insert(empty);
+            sum.tokens += backlog.tokens;
+            sum.pieces += backlog.pieces;
+            if let Some(admitted_at) = backlog.oldest.and_then(|piece| self.ledger.admitted_at(piece)) {
+                sum.oldest = sum.oldest.max(now.since(admitted_at));
+            }
+        }
+        by_tenant.into_values()
     }
 }
 

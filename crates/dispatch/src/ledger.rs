@@ -253,7 +253,8 @@ impl Ledger {
         reusable_ids.truncate(first_read.saturating_sub(1));
 
         let tenant = entry.queue_key.tenant.as_str();
-        Some(PrefixQuery { tenant, adapter: &entry.adapter, reusable_ids, tokens: piece.size.tokens })
+        let version = entry.version.as_ref();
+        Some(PrefixQuery { tenant, adapter: &entry.adapter, version, reusable_ids, tokens: piece.size.tokens })
     }
 
     /// Returns the time at which a piece was admitted.

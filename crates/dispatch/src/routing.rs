@@ -15,6 +15,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use config::{DurationText, Unusable, ensure};
@@ -89,6 +90,8 @@ enum Suitability {
 pub(crate) struct PrefixQuery<'a> {
     pub(crate) tenant: &'a str,
     pub(crate) adapter: &'a str,
+    /// None for the served version.
+    pub(crate) version: Option<&'a Version>,
     /// The token ids before the first one that is read.
     pub(crate) reusable_ids: Vec<u32>,
     /// All tokens of the piece.
@@ -297,6 +300,12 @@ impl Fleet {
             .iter()
             .filter(move |(_, replica)| replica.is_open(&self.routing, Some(version)))
             .map(|(id, _)| *id)
+    }
+
+    /// Returns true if a replica has a version, may get work, and holds the conversations of a piece.
+    pub(crate) fn may_take_with_version(&self, id: ReplicaId, version: &Version, needs: PieceNeeds) -> bool {
+        let epoch = self.replicas.get(&id).and_then(|replica| replica.open_epoch(&self.routing, Some(version)));
+        epoch.is_some_and(|epoch| epoch.announcement.holds(needs.max_conversation_tokens))
     }
 
     /// Returns the replica of a version that has the most room for a piece. The one at which it failed comes last.
@@ -727,15 +736,14 @@ impl Fleet {
         let Some(epoch) = self.replicas.get_mut(&id).and_then(|replica| replica.epoch.as_mut()) else { return };
         epoch.tokens_per_second = changes.tokens_per_second;
 
+        self.shares_pages = Some(epoch.announcement.shares_pages);
+
+        let salt = salt_of(&epoch.announcement.version);
         for key in &changes.dropped {
-            self.holders.remove(*key, id);
+            self.holders.remove(key ^ salt, id);
         }
-        // A replica of another version would displace those that can get the next piece.
-        if self.served.as_ref() == Some(&epoch.announcement.version) {
-            self.shares_pages = Some(epoch.announcement.shares_pages);
-            for key in &changes.held {
-                self.holders.insert(*key, Holder { replica: id, epoch: epoch.announcement.epoch });
-            }
+        for key in &changes.held {
+            self.holders.insert(key ^ salt, Holder { replica: id, epoch: epoch.announcement.epoch });
         }
     }
 
@@ -752,7 +760,8 @@ impl Fleet {
     /// Returns true if a replica holds more of a request's conversation than its first `tokens` tokens.
     pub(crate) fn holds_more_than(&self, request: &ScoringRequest, ids: &[u32], tokens: usize) -> bool {
         let Some(root) = self.root_key(request.tenant.as_str(), &request.adapter) else { return false };
-        page_digests(root, ids).skip(tokens / PAGE_TOKENS).any(|key| self.holders.replica(key).is_some())
+        let Some(salt) = self.served.as_ref().map(salt_of) else { return false };
+        page_digests(root, ids).skip(tokens / PAGE_TOKENS).any(|key| self.holders.replica(key ^ salt).is_some())
     }
 
     /// Returns the key of the empty prefix; None if no replica has announced any.
@@ -763,15 +772,18 @@ impl Fleet {
     /// Returns the preference of a new piece, if a replica holds a prefix that saves at least as much as is left to
     /// compute. The piece then delays others at that replica by no more than it saves.
     pub(crate) fn find_preference(&mut self, now: Time, query: &PrefixQuery<'_>) -> Option<Preference> {
-        let keys: Vec<u64> = page_digests(self.root_key(query.tenant, query.adapter)?, &query.reusable_ids).collect();
+        let version = query.version.or(self.served.as_ref())?;
+        let salt = salt_of(version);
+        let root = self.root_key(query.tenant, query.adapter)?;
+        let keys: Vec<u64> = page_digests(root, &query.reusable_ids).map(|key| key ^ salt).collect();
         let is_open = |holder: Holder| {
             let replica = self.replicas.get(&holder.replica);
-            let epoch = replica.and_then(|replica| replica.open_epoch(&self.routing, self.served.as_ref()));
+            let epoch = replica.and_then(|replica| replica.open_epoch(&self.routing, Some(version)));
             epoch.is_some_and(|epoch| epoch.announcement.epoch == holder.epoch)
         };
         let HeldPrefix { replica, positions } = self.holders.attract(&keys, query.tokens, is_open)?;
 
-        let epoch = self.open_epoch(replica)?;
+        let epoch = self.replicas.get(&replica)?.epoch.as_ref()?;
         let cost = epoch.announcement.cost;
         let uncached = positions.end..query.tokens as usize;
         let uncached_tokens = uncached.len() as u64;
@@ -784,6 +796,11 @@ impl Fleet {
         let waits_until = now + Duration::from_micros(wait_micros);
         Some(Preference { replica, waits_until, tokens: query.tokens, uncached_tokens })
     }
+}
+
+/// Returns a number that keeps the prefixes of a version from displacing the same ones of other versions.
+fn salt_of(version: &Version) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(version)
 }
 
 /// Converts tokens to credits.

@@ -33,9 +33,8 @@ impl Core {
 
         let queue_key = QueueKey::for_request(request);
         self.queue_mut(kind).push(&pieces, &queue_key);
-        if kind == QueueKind::Served {
-            self.prefer_holders(now, &queue_key.tenant, &pieces, actions);
-        }
+        let holders = self.prefer_holders(now, &queue_key.tenant, &pieces);
+        self.report_to(holders, kind, &queue_key.tenant, actions);
 
         // A batch starts on all replicas at once.
         let steps = checked.size.tokens.div_ceil(self.step_tokens().max(1)) as usize;
@@ -73,7 +72,8 @@ impl Core {
     fn arrange_end(&self, request: &mut ScoringRequest, checked: CheckedRequest) -> CheckedRequest {
         let replicas = self.fleet.active_replicas() as u64;
         let is_most_of_the_work = checked.size.tokens > self.admission.held().tokens;
-        if replicas < 2 || request.is_row || checked.pinned_version.is_some() || !is_most_of_the_work {
+        let kind = QueueKind::for_version(checked.pinned_version.as_ref(), self.fleet.served());
+        if replicas < 2 || request.is_row || kind != QueueKind::Served || !is_most_of_the_work {
             return checked;
         }
 

@@ -138,11 +138,7 @@ impl Core {
     fn next_for_replica(&self, kind: QueueKind, tenant: &TenantId, replica: ReplicaId) -> Option<PieceId> {
         let first = self.first_in_turn(kind, tenant, replica);
         let preferring = self.preferences.first(tenant, replica);
-        let Some(preferring) =
-            preferring.filter(|piece| kind == QueueKind::Served && self.may_take(kind, replica, *piece))
-        else {
-            return first;
-        };
+        let Some(preferring) = preferring.filter(|piece| self.may_take(kind, replica, *piece)) else { return first };
 
         let keeps_turn = |first: &PieceId| {
             // A replica may take no long piece for many steps, and would not learn of a short one behind it.
@@ -160,25 +156,26 @@ impl Core {
         self.may_take(kind, replica, first).then_some(first)
     }
 
-    /// Returns true if a replica may get a piece of this queue.
+    /// Returns true if a piece is in this queue, and a replica may get it.
     fn may_take(&self, kind: QueueKind, replica: ReplicaId, piece: PieceId) -> bool {
+        self.kind_of(piece) == kind
+            && self.is_suitable(replica, piece)
+            && self.awaited_replica(piece).is_none_or(|awaited| awaited == replica)
+    }
+
+    /// Returns true if a replica may get a piece, unless that waits for the holder of its prefix.
+    fn is_suitable(&self, replica: ReplicaId, piece: PieceId) -> bool {
         let Some(needs) = self.piece_needs(piece) else { return false };
-        match kind {
-            QueueKind::Served => {
-                self.fleet.may_take(replica, needs)
-                    && self.awaited_replica(piece).is_none_or(|awaited| awaited == replica)
-            }
-            QueueKind::Bound(_) => self.fleet.announcement(replica).is_some_and(|announcement| {
-                self.ledger.version(piece) == Some(&announcement.version)
-                    && announcement.holds(needs.max_conversation_tokens)
-            }),
+        match (self.kind_of(piece), self.ledger.version(piece)) {
+            (QueueKind::Bound(_), Some(version)) => self.fleet.may_take_with_version(replica, version, needs),
+            _ => self.fleet.may_take(replica, needs),
         }
     }
 
     /// Removes a piece with this many tokens from its queue, because it is sent.
     fn dequeue(&mut self, kind: QueueKind, piece: PieceId, tokens: u64) {
         let Some(queue_key) = self.ledger.queue_key(piece).cloned() else { return };
-        if self.served_queue.peek_tenant(&queue_key.tenant).is_some_and(|next| next.piece == piece) {
+        if self.peek_tenant(kind, &queue_key.tenant).is_some_and(|next| next.piece == piece) {
             self.preferences.record_in_turn(&queue_key.tenant, tokens);
         }
 
@@ -227,26 +224,25 @@ impl Core {
 // === cached prefixes ===
 
 impl Core {
-    /// Looks for the replicas that hold the prefixes of new pieces, and reports the demand to them.
+    /// Lets new pieces prefer the replicas that hold their prefixes, and returns those.
     pub(super) fn prefer_holders(
         &mut self,
         now: Time,
         tenant: &TenantId,
         pieces: &[(PieceId, u64)],
-        actions: &mut Vec<CoreAction>,
-    ) {
+    ) -> BTreeSet<ReplicaId> {
+        let mut holders = BTreeSet::new();
         if !self.fleet.routes_by_prefix() {
-            return;
+            return holders;
         }
 
-        let mut holders = BTreeSet::new();
         for &(piece, _) in pieces {
             let Some(query) = self.ledger.prefix_query(piece) else { continue };
             let Some(preference) = self.fleet.find_preference(now, &query) else { continue };
             self.preferences.insert(piece, tenant, preference);
             holders.insert(preference.replica);
         }
-        self.report_to(holders, QueueKind::Served, tenant, actions);
+        holders
     }
 
     /// Forgets the preference of a piece that leaves the queue. The pieces that it has held up are reported.
@@ -257,7 +253,7 @@ impl Core {
     /// Returns the replica for which alone a piece waits, as long as that replica may get it.
     fn awaited_replica(&self, piece: PieceId) -> Option<ReplicaId> {
         let replica = self.preferences.awaited_replica(piece)?;
-        self.fleet.may_take(replica, self.piece_needs(piece)?).then_some(replica)
+        self.is_suitable(replica, piece).then_some(replica)
     }
 }
 
@@ -308,9 +304,9 @@ impl Core {
         let Some(needs) = self.piece_needs(next.piece) else { return };
 
         let replicas = match (kind, self.ledger.version(next.piece)) {
-            (QueueKind::Bound(_), Some(version)) => self.fleet.open_with_version(version).collect(),
             // That replica was told when the piece arrived.
             _ if self.awaited_replica(next.piece).is_some() => return,
+            (QueueKind::Bound(_), Some(version)) => self.fleet.open_with_version(version).collect(),
             _ => self.fleet.choose_report_targets(needs, count),
         };
         self.report_to(replicas, kind, tenant, actions);
@@ -326,7 +322,7 @@ impl Core {
         }
     }
 
-    fn report_to(
+    pub(super) fn report_to(
         &self,
         replicas: impl IntoIterator<Item = ReplicaId>,
         kind: QueueKind,

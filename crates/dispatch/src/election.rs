@@ -19,6 +19,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{Hold, Time, Version, VersionDetails};
@@ -213,7 +214,7 @@ impl Offer<'_> {
         self.details.zip(hold.details.as_ref()).is_some_and(|(own, held)| own.numerics == held.numerics)
     }
 
-    fn is_kept_idle_by(&self, hold: &Hold) -> bool {
+    pub(crate) fn is_kept_idle_by(&self, hold: &Hold) -> bool {
         self.version.generation == hold.version.generation && !self.has_scores_of(hold)
     }
 
@@ -242,6 +243,7 @@ impl Offer<'_> {
             version: self.version.clone(),
             details: self.details.cloned(),
             peak_replicas,
+            loaded: Arc::default(),
         }
     }
 }

@@ -230,7 +230,7 @@ impl Core {
 
     /// Returns the hold that the registry should have. Call it after events, and about once a second.
     pub fn propose_hold(&mut self, now: Time) -> Option<HoldProposal> {
-        self.membership.election.proposal(now)
+        self.membership.propose_hold(now)
     }
 
     /// Returns current statistics.

@@ -283,15 +283,20 @@ impl Ledger {
         self.pieces.get(&id).is_some_and(|piece| piece.assignment.is_some())
     }
 
-    /// Returns true if the request cannot begin again with another version: it was requested for one, or has scores.
-    pub(crate) fn must_keep_version(&self, request: RequestId) -> bool {
-        self.requests.get(&request).is_some_and(|entry| entry.is_pinned || entry.has_scores)
+    /// Returns the generation that the request of a piece names.
+    pub(crate) fn pinned_generation(&self, id: PieceId) -> Option<u64> {
+        let entry = self.entry_of(id).filter(|entry| entry.is_pinned)?;
+        entry.version.as_ref().map(|version| version.generation)
     }
 
-    /// Lets a request begin again with any version.
-    pub(crate) fn clear_version(&mut self, request: RequestId) {
+    pub(crate) fn has_scores(&self, request: RequestId) -> bool {
+        self.requests.get(&request).is_some_and(|entry| entry.has_scores)
+    }
+
+    /// Lets a request begin again with this version; None for the served one.
+    pub(crate) fn set_version(&mut self, request: RequestId, version: Option<Version>) {
         if let Some(entry) = self.requests.get_mut(&request) {
-            entry.version = None;
+            entry.version = version;
         }
     }
 

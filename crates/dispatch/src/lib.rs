@@ -21,6 +21,7 @@
 //! | `work_size`, `sent_work` | measure work, and sum up what is at replicas |
 //! | `ledger` | track requests and pieces until they are answered |
 //! | `election` | elect the version to serve |
+//! | `loaded` | decide which generations calls may name, and which version each stands for |
 //! | `replacement` | replace a version replica by replica |
 //! | `gateway` | combine all of them |
 //! | [`engine`] | the same for a model in vLLM or llama.cpp, with `admission`, `grouping` and `queue` |
@@ -35,6 +36,7 @@ mod grouping;
 mod holders;
 mod ledger;
 mod load;
+mod loaded;
 mod membership;
 mod preferences;
 mod queue;
@@ -55,8 +57,9 @@ pub use self::gateway::{Core, CoreStats, Settings, TenantBacklog};
 pub use self::queue::{DeadlineKind, FairQueue, QueueKey};
 pub use self::replacement::{FileCheck, ReplacementState, ReplacementStep};
 pub use self::replica::{
-    Hold, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
-    ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Version, VersionDetails, Welcome, explain_unavailable,
+    ExpectedGenerations, Hold, LinkError, LinkId, LoadedVersion, LoadedVersions, RankHolder, RankPhase, RankView,
+    RegisteredRank, RegistryChange, ReplicaId, ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Version,
+    VersionDetails, Welcome, explain_unavailable,
 };
 pub use self::request::{Item, LaneId, RequestId, ScoringRequest, TenantId};
 pub use self::routing::Routing;

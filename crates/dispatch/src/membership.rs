@@ -13,11 +13,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::election::{Election, Offer, majority};
+use crate::loaded::{KnownReplica, Loaded};
 use crate::replica::Announcement;
 use crate::vanished::{self, VanishedReplicas};
 use crate::{
-    CoreAction, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange, ReplicaId,
-    ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Time, Version, Welcome,
+    CoreAction, HoldProposal, LinkError, LinkId, RankHolder, RankPhase, RankView, RegisteredRank, RegistryChange,
+    ReplicaId, ReplicaRequirements, ReplicaRole, ReplicaView, Serving, Time, Version, Welcome,
 };
 
 /// The replicas that have a record or a link.
@@ -32,7 +33,8 @@ pub(crate) struct Membership {
     awaited_limits: BTreeMap<(Version, u64), Time>,
     pub(crate) vanished: VanishedReplicas,
     serving: Serving,
-    pub(crate) election: Election,
+    election: Election,
+    loaded: Loaded,
     /// The generation that operators have promoted.
     promoted: Option<u64>,
     /// True if a record or a link has changed since the last election.
@@ -106,6 +108,7 @@ impl Membership {
             vanished: VanishedReplicas::default(),
             serving: Serving::default(),
             election: Election::default(),
+            loaded: Loaded::default(),
             promoted: None,
             needs_election: false,
             next_link_id: 0,
@@ -128,6 +131,13 @@ impl Membership {
             RegistryChange::Promoted { model, generation } => {
                 if *model == *self.terms.model && generation != self.promoted {
                     self.promoted = generation;
+                    self.needs_election = true;
+                }
+                Vec::new()
+            }
+            RegistryChange::Expected { model, generations } => {
+                if *model == *self.terms.model {
+                    self.loaded.expected = Some(generations);
                     self.needs_election = true;
                 }
                 Vec::new()
@@ -431,18 +441,9 @@ impl Membership {
         self.redials.first().map(|(redial_at, _)| *redial_at)
     }
 
-    /// Returns the version for calls that name a generation: the served one, or that of a replica that accepts work. It
-    /// has the held numerics if it can, as it would after a promotion.
+    /// Returns the version for calls that name a generation, if that is loaded.
     pub(crate) fn find_generation(&self, generation: u64) -> Option<&Version> {
-        let replicas = self.accepting_replicas().filter(|replica| replica.version.generation == generation);
-        let preferred = replicas.min_by_key(|replica| (!self.has_held_numerics(replica.replica), &replica.version))?;
-        let served = self.serving.version.as_ref().filter(|served| served.generation == generation);
-        Some(served.unwrap_or(&preferred.version))
-    }
-
-    fn has_held_numerics(&self, replica: ReplicaId) -> bool {
-        let offer = self.members.get(&replica).and_then(Member::offer);
-        offer.zip(self.election.hold()).is_some_and(|(offer, hold)| offer.has_numerics_of(hold))
+        self.serving.loaded.get(&generation).map(|loaded| &loaded.version)
     }
 
     /// Returns the replicas that have an open link and are not draining.
@@ -458,7 +459,8 @@ impl Membership {
         self.members.values().any(|member| {
             let is_open =
                 matches!(&member.link, LinkState::Open { announcement, .. } if announcement.version == *version);
-            is_open || member.view.ranks.values().any(|rank| rank.version == *version)
+            let is_registered = member.view.ranks.values().any(|rank| rank.version == *version);
+            is_open || (is_registered && !member.view.has_failed())
         })
     }
 
@@ -471,12 +473,26 @@ impl Membership {
         }
 
         let version = self.elect_version();
-        let serving = self.serving_state(version);
+        // Only rank 0 tells the model. Gateways would disagree if they went by what they remember of it.
+        let is_of_model =
+            |member: &&Member| member.view.ranks.contains_key(&0) && *member.view.model == *self.terms.model;
+        let replicas = Vec::from_iter(self.members.values().filter(is_of_model).map(Member::to_known));
+        let loaded = Arc::new(self.loaded.update(&replicas, self.election.hold(), version.as_ref()));
+        self.loaded.choose_stored(self.election.hold());
+
+        let serving = Serving { loaded, ..self.serving_state(version) };
         if serving == self.serving {
             return None;
         }
         self.serving = serving;
         Some(&self.serving)
+    }
+
+    /// Returns the hold that the registry should have.
+    pub(crate) fn propose_hold(&mut self, now: Time) -> Option<HoldProposal> {
+        let mut proposal = self.election.proposal(now)?;
+        proposal.hold.loaded = self.loaded.to_store();
+        Some(proposal)
     }
 
     fn elect_version(&mut self) -> Option<Version> {
@@ -533,9 +549,6 @@ impl Membership {
             serving.cost = announcement.cost;
         }
 
-        // among replicas of the served generation, those with the served numerics count
-        let loaded = standby.iter().chain(&ready).map(|it| (it.version.generation, Arc::clone(&it.fingerprints)));
-        serving.loaded = Arc::new(loaded.collect());
         Serving { version, ready: ready.len(), standby: standby.len(), ..serving }
     }
 
@@ -617,6 +630,16 @@ fn with_jitter(backoff: Duration, gateway: &str, link: LinkId) -> Duration {
 // === impl Member ===
 
 impl Member {
+    fn to_known(&self) -> KnownReplica<'_> {
+        let fingerprints = match (&self.link, &self.target) {
+            (LinkState::Open { announcement, .. }, Some(target)) if target.version == announcement.version => {
+                Some(&announcement.fingerprints)
+            }
+            _ => None,
+        };
+        KnownReplica { view: &self.view, offer: self.offer(), fingerprints }
+    }
+
     /// Returns the version that it serves, or that all of its ranks are preparing.
     fn offer(&self) -> Option<Offer<'_>> {
         let RankView { configured_replica: replica, version, details, .. } = self.view.ranks.get(&0)?;

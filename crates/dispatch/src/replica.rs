@@ -1,6 +1,6 @@
 //! Replicas as the registry, their leaders and this gateway describe them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -45,6 +45,31 @@ pub struct Hold {
     pub details: Option<VersionDetails>,
     /// The most replicas that have had its numerics at a time; None in a stored hold of 0.8.0.
     pub peak_replicas: Option<u64>,
+    /// The generations that are loaded.
+    pub loaded: Arc<LoadedVersions>,
+}
+
+/// The version that a loaded generation stands for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LoadedVersion {
+    /// The version.
+    pub version: Version,
+    /// Its numerics, as in [`VersionDetails`].
+    pub numerics: Arc<str>,
+    /// The fingerprints of the scores of its model and adapters.
+    pub fingerprints: Arc<Fingerprints>,
+}
+
+/// Loaded versions by their generation.
+pub type LoadedVersions = BTreeMap<u64, LoadedVersion>;
+
+/// The generations that replicas hold when they are awake, by the record of their model.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExpectedGenerations {
+    /// Those that commands have loaded.
+    pub by_commands: BTreeSet<u64>,
+    /// Those that the settings of replicas name or have named, unless they were unloaded.
+    pub by_settings: BTreeSet<u64>,
 }
 
 /// Requirements that a replica must meet to serve a model.
@@ -125,6 +150,13 @@ pub enum RegistryChange {
         model: String,
         /// The only generation to serve.
         generation: Option<u64>,
+    },
+    /// The record of a model was written.
+    Expected {
+        /// The name of the model, as clients use it.
+        model: String,
+        /// The generations that it expects.
+        generations: ExpectedGenerations,
     },
     /// A gateway has written the hold of a model.
     Held {
@@ -253,8 +285,8 @@ pub struct Serving {
     pub fingerprints: Option<Arc<Fingerprints>>,
     /// For the fingerprint of each named adapter, the oldest loaded generation that has it.
     pub adapter_generations: Arc<BTreeMap<Arc<str>, u64>>,
-    /// The fingerprints of each generation that a replica accepts work for.
-    pub loaded: Arc<BTreeMap<u64, Arc<Fingerprints>>>,
+    /// The generations that calls may name. They stay while their replicas sleep or restart.
+    pub loaded: Arc<LoadedVersions>,
     /// Number of tokens of the longest conversation that one of its replicas holds; None until one has reported it.
     pub max_tokens: Option<u64>,
     /// True if a step of one of its replicas may take longer than a default timeout.
@@ -437,16 +469,13 @@ impl Serving {
 
     /// Returns the state with the weights of a generation in place of the served ones, if that generation is loaded.
     pub fn with_generation(self, generation: Option<u64>) -> Self {
-        let Some((&generation, fingerprints)) = generation.and_then(|number| self.loaded.get_key_value(&number)) else {
-            return self;
-        };
-        let version = Version { generation, fingerprint: Arc::clone(&fingerprints.model) };
-        Self { version: Some(version), fingerprints: Some(Arc::clone(fingerprints)), ..self }
+        let Some(loaded) = generation.and_then(|number| self.loaded.get(&number)).cloned() else { return self };
+        Self { version: Some(loaded.version), fingerprints: Some(loaded.fingerprints), ..self }
     }
 
     /// Returns the result of [`Self::version_of`] for a loaded generation.
     pub fn loaded_version_of(&self, generation: u64, adapter: &str) -> Option<Version> {
-        Some(Version { generation, fingerprint: Arc::clone(self.loaded.get(&generation)?.get(adapter)?) })
+        Some(Version { generation, fingerprint: Arc::clone(self.loaded.get(&generation)?.fingerprints.get(adapter)?) })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The record of a model, as the rules and the services use it. `stored.rs` has its form in the registry.
 
+use dispatch::ExpectedGenerations;
 use proto::shard::v1::{ModelChange, ServedEncoding, VersionReplacement};
 use proto::v1::InspectWeightsResponse;
 
@@ -105,8 +106,17 @@ impl ModelRecord {
 
     /// Returns true if replicas hold a generation when they are awake, as far as the record tells.
     pub fn expects(&self, generation: u64) -> bool {
-        let is_configured = |content: &WeightsContent| content.generation == generation && content.settings.is_some();
-        self.may_load(generation) || (self.contents.iter().any(is_configured) && !self.unloaded.contains(&generation))
+        self.may_load(generation) || self.expected_generations().by_settings.contains(&generation)
+    }
+
+    /// Returns those generations, without the one that replicas hold only if a replacement fails.
+    pub fn expected_generations(&self) -> ExpectedGenerations {
+        let configured =
+            self.contents.iter().filter(|content| content.settings.is_some()).map(|content| content.generation);
+        ExpectedGenerations {
+            by_commands: self.versions.iter().map(|source| source.generation).collect(),
+            by_settings: configured.filter(|generation| !self.unloaded.contains(generation)).collect(),
+        }
     }
 
     /// Returns the new generation of the replacement that is under way.

@@ -82,7 +82,13 @@ fn a_rollback_waits_for_the_restart_of_the_only_replica_with_the_held_numerics()
     let [old_a, new_a, old_b, new_b] = [("a", 1), ("a", 2), ("b", 1), ("b", 2)].map(|(gpu, generation)| {
         let version = Version { generation, fingerprint: format!("{gpu}{generation}").into() };
         let details = VersionDetails { model_fingerprint: version.fingerprint.clone(), numerics: gpu.into() };
-        Hold { replica: gpu.into(), version, details: Some(details), peak_replicas: Some(1) }
+        Hold {
+            replica: gpu.into(),
+            version,
+            details: Some(details),
+            peak_replicas: Some(1),
+            loaded: Default::default(),
+        }
     });
     let offers = [&old_b, &new_b, &new_a, &old_a].map(|Hold { replica, version, details, .. }| Offer {
         replica,

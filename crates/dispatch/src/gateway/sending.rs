@@ -1,10 +1,9 @@
 //! Sends waiting pieces to replicas, and reports demand to them.
 //!
 //! A request stays with the version that it began with, so that its scores can be compared. When another version is
-//! served, the waiting pieces of such requests move to the queue of their generation, and only replicas of their
-//! version get them.
-//! Requests for a generation that is not served wait there as well. If no replica of that version is left, a request
-//! without scores begins again with the version that is served.
+//! served, the waiting pieces of such requests move to the queue of their generation, and only replicas of their version
+//! get them. Requests for a generation that is not served wait there as well. If no replica of that version is left or
+//! expected, a request without scores begins again.
 //!
 //! A small piece is urgent if its tenant had nothing waiting, so floods do not delay a tenant with few requests.
 //! Smaller pieces for everybody would compute the prompt of a group several times.
@@ -375,23 +374,29 @@ impl Core {
         self.fleet.serve(new_version);
     }
 
-    /// Returns true if no replica is left of the version that the request of a piece began with.
+    /// Returns true if no replica is left of the version of a piece. A request for a generation waits for its return.
     fn is_version_gone(&self, piece: PieceId) -> bool {
-        self.ledger.version(piece).is_some_and(|version| !self.membership.has_version(version))
+        let Some(version) = self.ledger.version(piece) else { return false };
+        let awaited = self.ledger.pinned_generation(piece).and_then(|pin| self.membership.find_generation(pin));
+        awaited != Some(version) && !self.membership.has_version(version)
     }
 
-    /// Lets a request begin again with the version that is served, if it has no scores yet and was not requested for a
-    /// generation. Otherwise its other conversations fail, because their scores could not be compared.
+    /// Lets a request without scores begin again: with the version that its generation stands for now if it names one,
+    /// and otherwise with the served one. If it has scores, its other conversations fail, as they could not be compared.
     fn restart_or_fail(&mut self, now: Time, piece: PieceId, actions: &mut Vec<CoreAction>) {
         let Some(request) = self.ledger.progress(piece).map(|progress| progress.request) else { return };
-        if self.ledger.must_keep_version(request) {
+        let pin = self.ledger.pinned_generation(piece);
+        let successor = pin.and_then(|generation| self.membership.find_generation(generation)).cloned();
+        if self.ledger.has_scores(request) || (pin.is_some() && successor.is_none()) {
             return self.fail_request(now, request, &ScoringFailure::WeightsGone, actions);
         }
 
+        let from = self.kind_of(piece);
+        let to = QueueKind::for_version(successor.as_ref(), self.fleet.served());
         for piece in self.ledger.pieces_of(request) {
-            self.move_piece(piece, self.kind_of(piece), QueueKind::Served);
+            self.move_piece(piece, from, to);
         }
-        self.ledger.clear_version(request);
+        self.ledger.set_version(request, successor);
     }
 
     /// Moves a waiting piece from one queue to the other.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use dispatch::Version;
 use proto::shard::v1 as wire;
 use proto::shard::v1::attach_request::Message as Request;
-use protocol::{Demand, Partials, Piece, RankStep, ReplicaAnswer, Reply, Tag};
+use protocol::{Demand, Fingerprints, Partials, Piece, RankStep, ReplicaAnswer, Reply, Tag};
 use tokio::time::Instant;
 
 /// A message to a replica.
@@ -25,6 +26,37 @@ pub(super) fn encode_request(outgoing: Outgoing) -> wire::AttachRequest {
         Outgoing::Demand(demand) => Request::Demand(demand.into()),
     };
     wire::AttachRequest { message: Some(message) }
+}
+
+/// Returns the version and the fingerprints that a welcome names.
+pub(super) fn decode_version(welcome: &wire::ReplicaWelcome) -> (Version, Fingerprints) {
+    let digest = welcome.digest.clone();
+    let mut fingerprints = Fingerprints { digest, is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
+    fingerprints.model = fingerprints.add(welcome.model_fingerprint.clone(), welcome.earlier_fingerprints.clone());
+    for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters.iter().cloned() {
+        let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);
+        fingerprints.adapters.insert(name.into(), fingerprint);
+    }
+    (Version { generation: welcome.generation, fingerprint: welcome.fingerprint.as_str().into() }, fingerprints)
+}
+
+/// Returns a welcome with only what [`decode_version`] reads.
+pub(super) fn encode_version(version: &Version, fingerprints: &Fingerprints) -> wire::ReplicaWelcome {
+    let adapters = fingerprints.adapters.iter().map(|(name, fingerprint)| wire::Adapter {
+        name: name.to_string(),
+        fingerprint: fingerprint.to_string(),
+        earlier_fingerprints: fingerprints.earlier_fingerprints(fingerprint),
+    });
+    wire::ReplicaWelcome {
+        generation: version.generation,
+        fingerprint: version.fingerprint.to_string(),
+        model_fingerprint: fingerprints.model.to_string(),
+        earlier_fingerprints: fingerprints.earlier_fingerprints(&fingerprints.model),
+        adapters: adapters.collect(),
+        digest: fingerprints.digest.clone(),
+        is_only_a_base: fingerprints.is_only_a_base,
+        ..wire::ReplicaWelcome::default()
+    }
 }
 
 /// Converts the results of a step, for a head with this number of outputs. An incomplete result becomes a failure,

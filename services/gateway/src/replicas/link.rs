@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use discovery::{Fault, Trust};
-use dispatch::{Event, LinkError, LinkId, RankHolder, StepTime, TenantId, Version, Welcome};
+use dispatch::{Event, LinkError, LinkId, RankHolder, StepTime, TenantId, Welcome};
 use proto::shard::v1::attach_request::Message as Request;
 use proto::shard::v1::attach_response::Message as Response;
 use proto::shard::v1::leader_service_client::LeaderServiceClient;
 use proto::shard::v1::{self as wire, AttachRequest, AttachResponse, GatewayHello};
-use protocol::{CostModel, Fingerprints, PrefixChanges, Versions};
+use protocol::{CostModel, PrefixChanges, Versions};
 use runtime::Network;
 use runtime::net::{error_with_causes, status_with_causes};
 use tokio::sync::mpsc;
@@ -131,17 +131,8 @@ impl Dialer {
 
 fn decode_welcome(welcome: wire::ReplicaWelcome) -> Welcome {
     let offered_kinds = welcome.offered_kinds();
-    let wire::ReplicaWelcome { protocol, epoch, generation, fingerprint, ranks, step_tokens, vocab, outputs, .. } =
-        welcome;
-    let version = Version { generation, fingerprint: fingerprint.into() };
-
-    let mut fingerprints =
-        Fingerprints { digest: welcome.digest, is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
-    fingerprints.model = fingerprints.add(welcome.model_fingerprint, welcome.earlier_fingerprints);
-    for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters {
-        let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);
-        fingerprints.adapters.insert(name.into(), fingerprint);
-    }
+    let (version, fingerprints) = convert::decode_version(&welcome);
+    let wire::ReplicaWelcome { protocol, epoch, ranks, step_tokens, vocab, outputs, .. } = welcome;
 
     Welcome {
         protocol,

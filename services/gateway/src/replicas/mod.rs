@@ -69,7 +69,7 @@ pub(crate) async fn follow(
                 }
                 RegistryChange::Written(record) => resolve_alias(&mut record.model),
                 RegistryChange::Vanished(view) | RegistryChange::Missed(view, _) => resolve_alias(&mut view.model),
-                RegistryChange::Promoted { model, .. } => resolve_alias(model),
+                RegistryChange::Promoted { model, .. } | RegistryChange::Expected { model, .. } => resolve_alias(model),
                 // a gateway writes its hold under the served name
                 RegistryChange::Held { .. } | RegistryChange::Removed { .. } => {}
             }
@@ -88,7 +88,7 @@ impl EventReader {
             discovery::Event::Reset(members) => {
                 let epochs_before = std::mem::take(&mut self.epochs);
                 let records: Vec<_> = members.iter().filter_map(|member| self.read_rank(member)).collect();
-                let mut changes: Vec<_> = members.iter().filter_map(record::read_choice).collect();
+                let mut changes: Vec<_> = members.iter().flat_map(record::read_choices).collect();
 
                 // After a loss, etcd numbers epochs anew. Without the end of the old epoch, the new one seems outdated.
                 for leader in records.iter().filter(|record| record.rank == 0) {
@@ -102,10 +102,10 @@ impl EventReader {
                 changes.push(RegistryChange::Reset(records));
                 changes
             }
-            discovery::Event::Add(member) => {
-                let written = self.read_rank(&member).map(RegistryChange::Written);
-                written.or_else(|| record::read_choice(&member)).into_iter().collect()
-            }
+            discovery::Event::Add(member) => match self.read_rank(&member) {
+                Some(record) => vec![RegistryChange::Written(record)],
+                None => record::read_choices(&member),
+            },
             discovery::Event::Remove(key) => {
                 let Some((replica, rank)) = record::parse_rank_key(&key) else { return Vec::new() };
                 if rank == 0 {

@@ -1,11 +1,15 @@
 //! The records in the registry that decide where work goes: those of ranks, promotions and holds.
 
+use std::sync::Arc;
+
 use discovery::{Event, Key, Member};
-use dispatch::{Hold, RankHolder, RankPhase, RegisteredRank, RegistryChange, Version, VersionDetails};
+use dispatch::{Hold, LoadedVersion, RankHolder, RankPhase, RegisteredRank, RegistryChange, Version, VersionDetails};
 use generations::ModelRecord;
 use proto::Message;
 use proto::shard::v1::{self as wire, HoldRecord, RankRecord, RankState};
 use protocol::registry::{self, ReplicaKey};
+
+use super::convert::{decode_version, encode_version};
 
 /// Returns the replica and the rank of a key; None for other keys.
 pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
@@ -15,27 +19,44 @@ pub(super) fn parse_rank_key(key: &Key) -> Option<(&str, u32)> {
     }
 }
 
-/// Returns the promotion or the hold in an entry.
-pub(super) fn read_choice(member: &Member) -> Option<RegistryChange> {
-    match registry::parse_key(member.key.as_str())? {
-        ReplicaKey::Model => {
-            let ModelRecord { model, promoted, .. } = ModelRecord::decode(&member.value).ok()?;
-            Some(RegistryChange::Promoted { model: model?, generation: promoted })
+/// Returns the content of a model's record, or of a hold.
+pub(super) fn read_choices(member: &Member) -> Vec<RegistryChange> {
+    match registry::parse_key(member.key.as_str()) {
+        Some(ReplicaKey::Model) => {
+            let Ok(record) = ModelRecord::decode(&member.value) else { return Vec::new() };
+            let generations = record.expected_generations();
+            let Some(model) = record.model else { return Vec::new() };
+            let promotion = RegistryChange::Promoted { model: model.clone(), generation: record.promoted };
+            vec![promotion, RegistryChange::Expected { model, generations }]
         }
-        ReplicaKey::Hold => decode_hold(member).map(|(model, hold)| RegistryChange::Held { model, hold }),
-        ReplicaKey::Rank { .. } | ReplicaKey::Epoch { .. } | ReplicaKey::Sleeper => None,
+        Some(ReplicaKey::Hold) => {
+            Vec::from_iter(decode_hold(member).map(|(model, hold)| RegistryChange::Held { model, hold }))
+        }
+        Some(ReplicaKey::Rank { .. } | ReplicaKey::Epoch { .. } | ReplicaKey::Sleeper) | None => Vec::new(),
     }
 }
 
 /// Returns a hold with the name of its model.
 pub(super) fn decode_hold(member: &Member) -> Option<(String, Hold)> {
-    let HoldRecord { model, replica, generation, fingerprint, details, peak_replicas } =
+    let HoldRecord { model, replica, generation, fingerprint, details, peak_replicas, loaded } =
         HoldRecord::decode(&*member.value).ok()?;
     let version = Version { generation, fingerprint: fingerprint.into() };
-    Some((model, Hold { replica: replica.into(), version, details: details.map(read_details), peak_replicas }))
+    let details = details.map(read_details);
+    let loaded = Arc::new(loaded.into_iter().filter_map(read_loaded).collect());
+    Some((model, Hold { replica: replica.into(), version, details, peak_replicas, loaded }))
+}
+
+fn read_loaded(loaded: wire::LoadedVersion) -> Option<(u64, LoadedVersion)> {
+    let (version, fingerprints) = decode_version(&loaded.welcome?);
+    let numerics = loaded.numerics.into();
+    Some((version.generation, LoadedVersion { version, numerics, fingerprints: fingerprints.into() }))
 }
 
 pub(super) fn encode_hold(model: &str, hold: &Hold) -> Vec<u8> {
+    let loaded = hold.loaded.values().map(|loaded| wire::LoadedVersion {
+        welcome: Some(encode_version(&loaded.version, &loaded.fingerprints)),
+        numerics: loaded.numerics.to_string(),
+    });
     let record = HoldRecord {
         model: model.to_owned(),
         replica: hold.replica.to_string(),
@@ -46,6 +67,7 @@ pub(super) fn encode_hold(model: &str, hold: &Hold) -> Vec<u8> {
             numerics: details.numerics.to_string(),
         }),
         peak_replicas: hold.peak_replicas,
+        loaded: loaded.collect(),
     };
     record.encode_to_vec()
 }

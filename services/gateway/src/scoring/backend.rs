@@ -9,7 +9,6 @@ use proto::v1::{ProblemCode, ReplicaKind, WaitReason};
 use protocol::ReadoutKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::caller::Caller;
 use super::traffic::Sampler;
 use crate::class_labels::ClassLabels;
 use crate::options::ServedModel;
@@ -97,18 +96,6 @@ impl Backend {
         let served = self.runner.serving().version.map_or(0, |version| version.generation);
         let message = format!("generation {min_generation} is not served yet; the served generation is {served}");
         Err(Problem::new(ProblemCode::Unavailable, message))
-    }
-
-    /// Waits until a replica is ready, or the call ends.
-    pub(super) async fn wait_for_replica(&self, caller: &Caller) -> Result<(), Problem> {
-        let mut changes = self.runner.watcher().changes();
-        let ended = caller.renewal.as_ref().map(|renewal| renewal.ended.clone()).unwrap_or_default();
-        ended.run_until_cancelled(timeout_at(caller.deadline, changes.wait_for(|serving| serving.ready > 0))).await;
-
-        match self.explain_outage().await {
-            Some(reason) => Err(Problem::new(ProblemCode::Unavailable, reason)),
-            None => Ok(()),
-        }
     }
 
     /// Waits until no replica has been ready for this time, and returns the reason.

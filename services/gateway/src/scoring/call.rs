@@ -72,7 +72,6 @@ impl ScoringService {
             backend.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
-        self.wait_to_apply_pin(caller, reward, lane).await?;
         let pinned_options = self.pinned_options(caller, options);
         let options = pinned_options.as_deref().unwrap_or(options);
 

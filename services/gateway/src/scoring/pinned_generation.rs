@@ -8,10 +8,8 @@ use runtime::axum::http::HeaderMap;
 
 use super::ScoringService;
 use super::caller::Caller;
-use super::lane::CallLane;
 use super::named_reward::NamedReward;
 use super::options::CallOptions;
-use crate::problem::Problem;
 use crate::tenants::{Accounts, ApiKey, ServedWeights};
 
 /// The pin of a key, applied to one reward.
@@ -65,27 +63,6 @@ impl ScoringService {
         AppliedPin { accounts: &self.accounts, key, reward, whole: self.whole_of(reward) }
     }
 
-    /// Waits out a sleep or an outage before a pin refuses a call. Only ready replicas tell which generations are loaded.
-    pub(super) async fn wait_to_apply_pin(
-        &self,
-        caller: &Caller,
-        reward: &NamedReward,
-        lane: &CallLane,
-    ) -> Result<(), Problem> {
-        if let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key)
-            && key.is_pinned()
-            && key.check_model(&reward.name).is_ok()
-            && let Some(backend) = reward.main_backend()
-            && backend.runner.serving().ready == 0
-            && self.apply_pin(key, reward).is_refused()
-        {
-            // later rows may not need these weights
-            lane.release_turn();
-            backend.wait_for_replica(caller).await?;
-        }
-        Ok(())
-    }
-
     /// Returns the options of a call whose key is pinned to another loaded generation than the served one.
     pub(super) fn pinned_options(&self, caller: &Caller, options: &CallOptions) -> Option<Box<CallOptions>> {
         if options.has_generation() {
@@ -107,8 +84,8 @@ impl ScoringService {
             return reward.after_promotion(generation).map(|(version, identity)| (version, Some(identity)));
         }
 
-        // Its generation may only be asleep. A client that waits for it must not record the served one, but it
-        // needs the parts to prepare its rows.
+        // A client that waits for its weights to be loaded again must not record the served ones, but it needs the
+        // parts to prepare its rows.
         let is_unknown = key.is_pinned() && reward.main_backend().is_some() && pin.is_refused();
         let identity = || reward.identity().map(|identity| identity.with_weights(""));
         is_unknown.then(|| (Version { generation: 0, fingerprint: "".into() }, identity()))

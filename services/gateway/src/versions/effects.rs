@@ -132,6 +132,10 @@ async fn effect_on(reward: &NamedReward, backend: &Backend, generations: [u64; 2
 }
 
 async fn probe(backend: &Backend, adapter: &Arc<str>, generation: u64) -> Option<Outputs> {
+    // it would wait for a wake
+    if backend.runner.serving().ready == 0 {
+        return None;
+    }
     let kind = *backend.offered_kinds().first()?;
     let labels = if kind == ReadoutKind::Labels { PROBE_IDS[..2].into() } else { Arc::default() };
     let item = Item::new(&[PROBE_IDS], 0).with_readouts(vec![Readout { kind, labels, ..Readout::default() }]);

@@ -1,7 +1,7 @@
 //! The simulated registry: the records of leaders, the promoted generation and the hold. Each gateway sees all changes
 //! in order, with a delay of its own.
 
-use dispatch::{Event, RankHolder, RankPhase, RegisteredRank, RegistryChange};
+use dispatch::{Event, ExpectedGenerations, RankHolder, RankPhase, RegisteredRank, RegistryChange};
 
 use super::{Simulation, SimulationEvent};
 use crate::pod::Pod;
@@ -89,6 +89,13 @@ impl Simulation {
         self.send_registry_update(gateway, promotion(self.promoted()));
         if let Some(hold) = self.hold.clone() {
             self.send_registry_update(gateway, RegistryChange::Held { model: MODEL_NAME.to_owned(), hold });
+        }
+        if let Some((configured, loaded)) = self.held_generations.split_first() {
+            let generations = ExpectedGenerations {
+                by_settings: [*configured].into(),
+                by_commands: loaded.iter().copied().collect(),
+            };
+            self.send_registry_update(gateway, RegistryChange::Expected { model: MODEL_NAME.to_owned(), generations });
         }
         self.send_registry_update(gateway, RegistryChange::Reset(self.records.values().cloned().collect()));
     }

@@ -86,7 +86,7 @@ impl Lab {
         let body = format!(r#"{{"items": [{ROW}]}}"#);
         let head = [
             "POST /assay/v1/score HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json",
-            &format!("authorization: Bearer {key}\r\nx-assay-stall-timeout: 4\r\ncontent-length: {}", body.len()),
+            &format!("authorization: Bearer {key}\r\nx-assay-stall-timeout: 60\r\ncontent-length: {}", body.len()),
         ];
         write!(stream, "{}\r\n\r\n{body}", head.join("\r\n")).unwrap();
         stream
@@ -107,11 +107,14 @@ impl Lab {
         self.pinned.iter().map(|key| self.score(key)).collect()
     }
 
+    fn status(&self, gateway: usize) -> String {
+        let address = &self.machines.gateways[gateway].address;
+        run(&format!("status --json --endpoint {address} --api-key {}", self.operator), "").stdout
+    }
+
     /// Waits until the operator's gateway knows this number of runs.
     fn until_shared(&self, runs: usize) {
-        let line =
-            format!("status --json --endpoint {} --api-key {}", self.machines.gateways[1].address, self.operator);
-        until("the runs are shared", || run(&line, "").stdout.matches("\"updated_at\"").count() == runs);
+        until("the runs are shared", || self.status(1).matches("\"updated_at\"").count() == runs);
     }
 }
 
@@ -130,6 +133,7 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     let mut lab = Lab::start(&etcd);
     lab.machines.add_weights("new");
     let old = lab.score(&lab.unpinned);
+    let old_fingerprint = lab.model(0, &lab.unpinned)["fingerprint"].take();
     assert!(old.is_array());
     assert_eq!(lab.pinned_scores(), [old.clone(), old.clone(), old.clone()]);
     lab.until_shared(4);
@@ -154,9 +158,7 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     assert_eq!(lab.models("sleep").status, Some(0));
     until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
     for model in lab.pinned.iter().map(|key| lab.model(0, key)) {
-        assert_eq!(model["fingerprint"], "");
-        let inputs = model["reward"]["inputs"].as_object().expect("the rest of the reward is still described");
-        assert!(!inputs.contains_key("fingerprint"), "{model}");
+        assert_eq!((&model["generation"], &model["fingerprint"]), (&json!(1), &old_fingerprint));
     }
     assert_eq!(lab.models("wake").status, Some(0));
     until("the keys get scores again", || lab.pinned_scores().iter().all(|scores| *scores == old));
@@ -170,6 +172,30 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
 
     assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
     assert!(lab.pinned_scores().iter().all(|scores| !scores[0].is_number()));
+    assert_eq!(lab.model(0, &lab.pinned[0])["fingerprint"], "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pinned_calls_wait_in_the_queue_of_a_gateway_that_starts_in_a_sleep() {
+    let etcd = EtcdCluster::start(1).await;
+    let mut lab = Lab::start(&etcd);
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
+    assert_eq!(lab.models("sleep").status, Some(0));
+
+    lab.machines.gateways[0].process.signal("KILL");
+    lab.machines.gateways[0].process.restart();
+    lab.machines.gateways[0].until_listens();
+    until("the gateway has read etcd", || lab.model(0, &lab.pinned[0])["generation"] == 1);
+
+    let calls = Vec::from_iter(lab.pinned.iter().map(|key| lab.post(key)));
+    until("all calls wait in the queue", || lab.status(0).matches("oldest_seconds").count() == PINS.len());
+    assert!(!lab.status(0).contains("is pinned to"), "{}", lab.status(0));
+
+    assert_eq!(lab.models("wake").status, Some(0));
+    for response in calls.into_iter().map(|call| io::read_to_string(call).unwrap()) {
+        assert!(response.contains(r#""status":"ok""#) && response.contains(r#""generation":1"#), "{response}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -100,7 +100,7 @@ fn check_stored_hold(version: &str) {
     let [key, _writer, value] = lines[..] else { panic!("{lines:?}") };
     let key = str::from_utf8(key).unwrap().strip_prefix("assay/").unwrap();
 
-    let Some(RegistryChange::Held { model, hold }) = read_choice(&member(key, value.to_vec())) else {
+    let Some(RegistryChange::Held { model, hold }) = read_choices(&member(key, value.to_vec())).pop() else {
         panic!("{key} is not read as a hold");
     };
     assert_eq!((&*model, &*hold.replica, hold.version.generation), ("qwen3", "a", 1));
@@ -111,4 +111,18 @@ fn check_stored_hold(version: &str) {
     assert_eq!(registry::hold(&model), key);
     // new fields may follow, because the release skips them
     assert!(encode_hold(&model, &hold).starts_with(value));
+}
+
+#[test]
+fn a_hold_keeps_all_fingerprints_of_its_loaded_versions() {
+    let mut fingerprints = protocol::Fingerprints { digest: Some("files".to_owned()), ..Default::default() };
+    fingerprints.model = fingerprints.add("model".to_owned(), vec!["earlier model".to_owned()]);
+    let of_adapter = fingerprints.add("adapter".to_owned(), vec!["earlier adapter".to_owned()]);
+    fingerprints.adapters.insert("math".into(), of_adapter);
+
+    let version = |generation| Version { generation, fingerprint: "all".into() };
+    let other = LoadedVersion { version: version(1), numerics: "f32".into(), fingerprints: fingerprints.into() };
+    let loaded = Arc::new([(1, other)].into());
+    let hold = Hold { replica: "a".into(), version: version(2), details: None, peak_replicas: Some(1), loaded };
+    assert_eq!(decode_hold(&member(&registry::hold("m"), encode_hold("m", &hold))), Some(("m".to_owned(), hold)));
 }

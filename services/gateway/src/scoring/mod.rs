@@ -25,7 +25,7 @@
 //! | `scorer` | the way in which a model scores: by its head, by preferences, or as a judge |
 //! | `draft`, `slot`, `cache` | the answers while they are filled in, and the cache of recent scores |
 //! | `fields`, `combine` | the rubric and the numbers of a row, and the reward from the scores of its parts |
-//! | `reward_pin`, `stopped_keys` | keys that accept only one reward, and those that accept nothing that is served |
+//! | `pins` | keys that accept only one generation or one reward |
 //! | `substitute` | the reward of a response without a score |
 //! | `refused_rollouts` | the errors that trainers hide, for the log and the status |
 //! | `lane`, `sequence` | the order of the rows of one run, or of the items of one stream |
@@ -56,18 +56,16 @@ mod model;
 mod model_options;
 mod named_reward;
 mod options;
-mod pinned_generation;
+mod pins;
 mod readout;
 mod refused_rollouts;
 mod renewed_call;
 mod reservation;
-mod reward_pin;
 mod sample_row;
 mod scorer;
 mod sequence;
 mod size;
 mod slot;
-mod stopped_keys;
 mod substitute;
 mod tokenize;
 mod traffic;
@@ -100,11 +98,11 @@ pub(crate) use self::lane::{CallLane, StreamLane};
 pub(crate) use self::model::Model;
 pub(crate) use self::named_reward::{ModelListing, NamedReward, name_rewards};
 pub(crate) use self::options::CallOptions;
+pub(crate) use self::pins::{StoppedKey, stopped_keys};
 pub(crate) use self::readout::check_offered;
 pub(crate) use self::scorer::{Scorer, TokenizedText};
 use self::sequence::Sequences;
 pub(crate) use self::size::check_json_size;
-pub(crate) use self::stopped_keys::{StoppedKey, stopped_keys};
 pub(crate) use self::substitute::advise_substitutes;
 pub(crate) use self::traffic::{ServedScore, TrafficSample, TrafficSamples};
 use crate::large_calls;

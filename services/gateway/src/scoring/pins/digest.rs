@@ -3,11 +3,11 @@
 use dispatch::Version;
 use proto::v1::ProblemCode;
 
-use super::ScoringService;
-use super::caller::Caller;
-use super::named_reward::NamedReward;
-use super::options::CallOptions;
 use crate::problem::Problem;
+use crate::scoring::ScoringService;
+use crate::scoring::caller::Caller;
+use crate::scoring::named_reward::NamedReward;
+use crate::scoring::options::CallOptions;
 
 /// The result of comparing a pinned digest with a served reward.
 pub(super) enum DigestMatch {
@@ -31,7 +31,7 @@ impl DigestMatch {
 
 impl ScoringService {
     /// Checks the pin of a caller's key. Call it before the scoring, and again with the weights that have scored.
-    pub(super) fn check_reward_pin(
+    pub(in crate::scoring) fn check_reward_pin(
         &self,
         caller: &Caller,
         options: &CallOptions,

@@ -1,15 +1,9 @@
-//! Serves a pinned key from the loaded generation that its pin names, if that is not the served one.
+//! Compares the pin of a key with the loaded generations of one reward.
 //!
 //! A reward with several models has no single generation, so its pinned keys get only the served weights.
 
-use dispatch::Version;
-use reward::RewardIdentity;
-use runtime::axum::http::HeaderMap;
-
-use super::ScoringService;
-use super::caller::Caller;
-use super::named_reward::NamedReward;
-use super::options::CallOptions;
+use super::digest::DigestMatch;
+use crate::scoring::named_reward::NamedReward;
 use crate::tenants::{Accounts, ApiKey, ServedWeights};
 
 /// The pin of a key, applied to one reward.
@@ -19,6 +13,17 @@ pub(crate) struct AppliedPin<'a> {
     pub(super) reward: &'a NamedReward,
     /// The reward of which it is a part, or else the same one.
     pub(super) whole: &'a NamedReward,
+}
+
+/// The result of a call with a pinned key.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PinFit {
+    /// It gets scores, or waits for the first replica.
+    Fits,
+    /// It is refused, but the key may be meant for another reward.
+    Misses,
+    /// It is refused, and the key has had scores of this model.
+    Lost,
 }
 
 // === impl AppliedPin ===
@@ -54,40 +59,34 @@ impl AppliedPin<'_> {
         let mut identities = [whole, reward].into_iter().filter_map(|reward| reward.after_promotion(generation));
         identities.any(|(_, identity)| identity.digest() == pinned.as_str())
     }
-}
 
-// === impl ScoringService ===
-
-impl ScoringService {
-    pub(crate) fn apply_pin<'a>(&'a self, key: &'a ApiKey, reward: &'a NamedReward) -> AppliedPin<'a> {
-        AppliedPin { accounts: &self.accounts, key, reward, whole: self.whole_of(reward) }
-    }
-
-    /// Returns the options of a call whose key is pinned to another loaded generation than the served one.
-    pub(super) fn pinned_options(&self, caller: &Caller, options: &CallOptions) -> Option<Box<CallOptions>> {
-        if options.has_generation() {
-            return None;
-        }
-        let generation = self.apply_pin(&caller.key.as_ref()?.key, &options.reward).other_generation()?;
-        (generation >= options.min_generation).then(|| Box::new(options.clone().with_pinned_generation(generation)))
-    }
-
-    /// Describes the reward that the key in these headers gets, unless that is the served one.
-    pub(crate) fn pinned_version(
-        &self,
-        headers: &HeaderMap,
-        reward: &NamedReward,
-    ) -> Option<(Version, Option<RewardIdentity>)> {
-        let key = self.accounts.identify(headers).ok()?.key?.key;
-        let pin = self.apply_pin(&key, reward);
-        if let Some(generation) = pin.other_generation() {
-            return reward.after_promotion(generation).map(|(version, identity)| (version, Some(identity)));
+    /// Returns the result that a call with the key has now.
+    pub(super) fn fit(&self) -> PinFit {
+        if self.other_generation().is_some() {
+            return PinFit::Fits;
         }
 
-        // A client that waits for its weights to be loaded again must not record the served ones, but it needs the
-        // parts to prepare its rows.
-        let is_unknown = key.is_pinned() && reward.main_backend().is_some() && pin.is_refused();
-        let identity = || reward.identity().map(|identity| identity.with_weights(""));
-        is_unknown.then(|| (Version { generation: 0, fingerprint: "".into() }, identity()))
+        let Self { accounts, key, reward, whole } = *self;
+        let mut fit = PinFit::Fits;
+        if let Some(pinned) = &key.policy.reward_digest
+            && let DigestMatch::Other(_) = DigestMatch::new(pinned.as_str(), reward, whole)
+        {
+            fit = PinFit::Misses;
+        }
+
+        for model in reward.models() {
+            let serving = model.backend.runner.serving();
+            let Some(version) = serving.version_of(&model.adapter) else { continue };
+            let served = ServedWeights::new(&version, &serving);
+            let is_accepted = key.check_weights(served).is_ok();
+            fit = fit.max(match accounts.has_got(key, model.charged_name(), served) {
+                // until a replica has answered, its other fingerprints are not known
+                _ if is_accepted && serving.fingerprints.is_none() => PinFit::Fits,
+                None | Some(true) if is_accepted => PinFit::Fits,
+                None => PinFit::Misses,
+                Some(_) => PinFit::Lost,
+            });
+        }
+        fit
     }
 }

@@ -137,8 +137,10 @@ impl ModelOptions {
     /// Returns true if a comparison of versions may sample the call: it gets scores of the served weights, without an
     /// adapter.
     pub(super) fn is_sampled(&self) -> bool {
+        let is_served = |pinned| self.model.served_version().is_some_and(|served| served.generation == pinned);
         self.replica_kind() == ReadoutKind::Score
-            && self.generation.or(self.pinned_generation).is_none()
+            && self.generation.is_none()
+            && self.pinned_generation.is_none_or(is_served)
             && self.model.adapter.is_empty()
     }
 

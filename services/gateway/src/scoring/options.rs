@@ -113,7 +113,7 @@ impl CallOptions {
         self
     }
 
-    /// Returns the weights of each model, if the pin of the caller's key selects another generation than the served one.
+    /// Returns the weights of each model, if the pin of the caller's key selects a generation.
     pub(super) fn pinned_weights(&self) -> Option<Vec<Version>> {
         self.reward.loaded_weights(self.models.iter().find_map(|model| model.pinned_generation)?)
     }

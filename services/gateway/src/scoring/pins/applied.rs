@@ -29,16 +29,14 @@ pub(super) enum PinFit {
 // === impl AppliedPin ===
 
 impl AppliedPin<'_> {
-    /// Returns the latest loaded generation that fits the pin, unless the served one fits.
-    pub(super) fn other_generation(&self) -> Option<u64> {
+    /// Returns the generation that the key gets: the served one if that fits, or else the latest loaded one that does.
+    pub(super) fn generation(&self) -> Option<u64> {
         if !self.key.is_pinned() {
             return None;
         }
         let serving = self.reward.main_backend()?.runner.serving();
         let served = serving.version.map(|version| version.generation);
-        let mut others = serving.loaded.keys().rev().filter(|generation| Some(**generation) != served);
-        let other = *others.find(|generation| self.fits(**generation))?;
-        if served.is_some_and(|served| self.fits(served)) { None } else { Some(other) }
+        served.into_iter().chain(serving.loaded.keys().rev().copied()).find(|generation| self.fits(*generation))
     }
 
     /// Returns true if a generation is loaded, and the key accepts its scores.
@@ -62,7 +60,7 @@ impl AppliedPin<'_> {
 
     /// Returns the result that a call with the key has now.
     pub(super) fn fit(&self) -> PinFit {
-        if self.other_generation().is_some() {
+        if self.generation().is_some() {
             return PinFit::Fits;
         }
 

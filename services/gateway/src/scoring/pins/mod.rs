@@ -29,16 +29,17 @@ impl ScoringService {
         AppliedPin { accounts: &self.accounts, key, reward, whole: self.whole_of(reward) }
     }
 
-    /// Returns the options of a call whose key is pinned to another loaded generation than the served one.
+    /// Returns the options of a call with a pinned key. They name even the served generation, because a promotion may
+    /// come while the call waits.
     pub(super) fn pinned_options(&self, caller: &Caller, options: &CallOptions) -> Option<Box<CallOptions>> {
         if options.has_generation() {
             return None;
         }
-        let generation = self.apply_pin(&caller.key.as_ref()?.key, &options.reward).other_generation()?;
+        let generation = self.apply_pin(&caller.key.as_ref()?.key, &options.reward).generation()?;
         (generation >= options.min_generation).then(|| Box::new(options.clone().with_pinned_generation(generation)))
     }
 
-    /// Describes the reward that the key in these headers gets, unless that is the served one.
+    /// Describes the reward that the key in these headers gets, if its pin decides that.
     pub(crate) fn pinned_version(
         &self,
         headers: &HeaderMap,
@@ -46,7 +47,7 @@ impl ScoringService {
     ) -> Option<(Version, Option<RewardIdentity>)> {
         let key = self.accounts.identify(headers).ok()?.key?.key;
         let pin = self.apply_pin(&key, reward);
-        if let Some(generation) = pin.other_generation() {
+        if let Some(generation) = pin.generation() {
             return reward.after_promotion(generation).map(|(version, identity)| (version, Some(identity)));
         }
 

@@ -223,14 +223,15 @@ impl ScoringService {
         inputs: &Arc<[ScoreInput]>,
         lane: &CallLane,
     ) -> Result<(FinishedDraft, StageTimes), Problem> {
-        let mut retries = 0;
-        loop {
+        for retries_left in (0..=MAX_VERSION_RETRIES).rev() {
             let (draft, times) = self.score_once(caller, options, inputs, lane).await?;
-            if retries == MAX_VERSION_RETRIES || !draft.has_several_versions(options.served_version().as_ref()) {
+            let should_complete = retries_left > 0 && draft.is_cut_short(options.served_version().as_ref());
+            if !draft.has_several_versions() && !should_complete {
                 return Ok((draft, times));
             }
-            retries += 1;
         }
+        let message = "the weights have changed several times during the call: send it again";
+        Err(Problem::new(v1::ProblemCode::Unavailable, message))
     }
 
     /// Checks that the caller's key permits the call, and that the replicas offer what it asks for.

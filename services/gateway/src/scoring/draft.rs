@@ -220,24 +220,24 @@ impl Draft {
 // === impl FinishedDraft ===
 
 impl FinishedDraft {
-    /// Returns true if the scores are of several versions, or if some are missing and the others are not of the version
-    /// that is served now. This happens if the version changes while some scores come from the cache or from other
-    /// calls.
-    pub(super) fn has_several_versions(&self, served: Option<&Version>) -> bool {
-        let answers = || self.answers.iter().flatten();
-        let scores = || answers().filter_map(|answer| answer.result.as_ref().ok());
-        let Some(first) = scores().next() else { return false };
+    fn scores(&self) -> impl Iterator<Item = &ComputedScore> {
+        self.answers.iter().flatten().filter_map(|answer| answer.result.as_ref().ok())
+    }
 
-        let is_like_first = |score: &ComputedScore| {
-            score.stamp.generation == first.stamp.generation && score.fingerprint == first.fingerprint
-        };
-        if !scores().all(is_like_first) {
-            return true;
-        }
+    /// Returns true if the scores are of several versions. This happens if the version changes while some scores come
+    /// from the cache or from other calls.
+    pub(super) fn has_several_versions(&self) -> bool {
+        let Some(first) = self.scores().next() else { return false };
+        self.scores()
+            .any(|score| score.stamp.generation != first.stamp.generation || score.fingerprint != first.fingerprint)
+    }
 
+    /// Returns true if some scores are missing, and the others are not of the generation that is served now.
+    pub(super) fn is_cut_short(&self, served: Option<&Version>) -> bool {
+        let Some(first) = self.scores().next() else { return false };
         let is_served = served.is_some_and(|version| version.generation == first.stamp.generation);
         let is_missing = |answer: &Answer| matches!(&answer.result, Err(problem) if problem.code == Code::Unavailable);
-        !is_served && answers().any(is_missing)
+        !is_served && self.answers.iter().flatten().any(is_missing)
     }
 
     /// Replaces the answers for the sequences by one answer for each conversation.

@@ -16,6 +16,13 @@ pub fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1::Model
         version.source = weights.model.clone().unwrap_or_default();
         version.adapter = weights.adapter.clone().unwrap_or_default();
     }
+    // no replica tells of the version of the settings then
+    if record.asleep {
+        let configured = record.expected_generations().by_settings;
+        for generation in observed.loaded.iter().filter(|loaded| configured.contains(loaded)) {
+            versions.entry(*generation).or_default();
+        }
+    }
     for (generation, ObservedVersion { fingerprint, replicas, ready, problems, .. }) in &observed.versions {
         let version = versions.entry(*generation).or_default();
         version.fingerprint.clone_from(fingerprint);

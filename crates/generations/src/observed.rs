@@ -13,6 +13,8 @@ pub struct Observed {
     pub(crate) served: Option<u64>,
     /// The versions, by generation.
     pub versions: BTreeMap<u64, ObservedVersion>,
+    /// The generations that the gateway counts as loaded, also without replicas.
+    pub loaded: Vec<u64>,
     /// The versions of each replica, by its name in the settings.
     pub(crate) replicas: BTreeMap<String, BTreeMap<u64, HeldVersion>>,
 }
@@ -82,7 +84,7 @@ impl Observed {
             let held = HeldVersion { is_ready, problem, check: file_check(replica), lacks_rank };
             by_replica.entry(first_rank.configured_replica.clone()).or_default().insert(generation, held);
         }
-        Self { served, versions, replicas: by_replica }
+        Self { served, versions, loaded: Vec::new(), replicas: by_replica }
     }
 
     /// Returns true if no replica holds or loads weights.

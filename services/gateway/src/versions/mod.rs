@@ -321,9 +321,12 @@ fn unavailable(error: discovery::Error) -> Problem {
 
 /// Returns this gateway's view of the versions of a model.
 async fn observe(model: &Backend) -> Observed {
-    let served = model.runner.serving().version.map(|version| version.generation);
+    let serving = model.runner.serving();
+    let served = serving.version.map(|version| version.generation);
     let replicas = model.runner.watcher().observe().await.unwrap_or_default().replicas;
-    Observed::new(served, replicas.iter().filter(|replica| replica.model == model.name))
+    let mut observed = Observed::new(served, replicas.iter().filter(|replica| replica.model == model.name));
+    observed.loaded.extend(serving.loaded.keys());
+    observed
 }
 
 /// Returns the view once this gateway has a link to the generation that is to be promoted, if replicas serve it. A

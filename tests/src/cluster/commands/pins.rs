@@ -191,6 +191,8 @@ async fn pinned_calls_wait_in_the_queue_of_a_gateway_that_starts_in_a_sleep() {
     let calls = Vec::from_iter(lab.pinned.iter().map(|key| lab.post(key)));
     until("all calls wait in the queue", || lab.status(0).matches("oldest_seconds").count() == PINS.len());
     assert!(!lab.status(0).contains("is pinned to"), "{}", lab.status(0));
+    let listed = lab.models("list").stdout;
+    assert!(listed.contains("1  asleep") && listed.contains("2  promoted"), "{listed}");
 
     assert_eq!(lab.models("wake").status, Some(0));
     for response in calls.into_iter().map(|call| io::read_to_string(call).unwrap()) {

@@ -60,6 +60,8 @@ fn state(versions: &ModelVersions, version: &ModelVersion) -> &'static str {
         "unloading"
     } else if version.replicas_ready > 0 {
         "loaded"
+    } else if versions.asleep && version.replicas == 0 {
+        "asleep"
     } else if version.problems.is_empty() {
         "loading"
     } else {

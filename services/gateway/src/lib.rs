@@ -73,7 +73,7 @@ pub use self::row_rules::{ReadingModel, RowRules};
 pub use self::runs::SampleOptions;
 pub use self::served_engine::{EngineProof, EngineTask, ModelTraits, PassedCheck, ServedEngine};
 pub use self::tenants::Tenants;
-pub use self::versions::ScoreDifferences;
+pub use self::versions::{ScoreDifferences, name_keys};
 pub use self::warnings::registry_warnings;
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::Versions;
 use super::comparing::trial_request;
+use super::running::visible_id;
 use crate::problem::Problem;
 use crate::scoring::{Backend, NamedReward, WeightsTarget, stopped_keys};
 use crate::tenants::Account;
@@ -70,13 +71,13 @@ impl Versions {
     }
 
     /// Returns the ids of the keys that may use these weights, and whose pin gets them no scores.
-    pub(super) fn stopped_keys(&self, backend: &Backend) -> Vec<String> {
+    pub(super) fn stopped_keys(&self, account: &Account, backend: &Backend) -> Vec<String> {
         let rewards = Vec::from_iter(self.scoring.rewards.values().cloned());
         let affected = Vec::from_iter(rewards.iter().filter(|reward| !adapters_of(reward, backend).is_empty()));
 
         let mut stopped = stopped_keys(&self.scoring.accounts, &rewards);
         stopped.retain(|stop| affected.iter().any(|reward| stop.rewards.contains(&reward.name)));
-        stopped.iter().map(|stop| stop.key.id.to_string()).collect()
+        stopped.iter().map(|stop| visible_id(account, &stop.key)).collect()
     }
 
     /// Refuses an adapter for a reward that keeps its own, if it would change other rewards instead.

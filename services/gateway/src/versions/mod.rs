@@ -32,6 +32,8 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
 pub use self::differences::ScoreDifferences;
+pub use self::running::name_keys;
+use self::running::removed_generation;
 use crate::problem::Problem;
 use crate::replicas::RegistryFacts;
 use crate::scoring::{Backend, ScoringService};
@@ -79,14 +81,14 @@ impl Versions {
 
     /// Returns the versions of a model, with the facts by which a command explains its change.
     async fn listing(&self, headers: &HeaderMap, model: &str) -> Result<v1::ListVersionsResponse, Problem> {
-        let (_, model) = self.authorize(headers, model)?;
+        let (account, model) = self.authorize(headers, model)?;
         let (_, record) = self.read_record(&model).await?;
         let configured = self.facts.configured_weights(&model.name);
         let edited = configured.iter().filter(|weights| is_edited(&record, weights)).map(|weights| weights.generation);
 
         Ok(v1::ListVersionsResponse {
-            stopped_keys: self.stopped_keys(&model),
-            pinned_keys: self.pinned_keys(&model),
+            stopped_keys: self.stopped_keys(&account, &model),
+            pinned_keys: self.pinned_keys(&account, &model),
             is_volatile: !self.registry.is_durable(),
             edited_generations: Vec::from_iter(BTreeSet::from_iter(edited)),
             versions: Some(describe_versions(&record, &observe(&model).await)),
@@ -122,8 +124,10 @@ impl Versions {
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
                 return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: true });
             }
-            if !is_forced {
-                self.check_keeps_pins(&model, action, &record, generation)?;
+            if let Some(removed) = removed_generation(action, &record, generation)
+                && !is_forced
+            {
+                self.check_keeps_pins(&account, &model, removed)?;
             }
 
             let entry = ModelChange {

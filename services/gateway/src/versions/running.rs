@@ -1,7 +1,7 @@
 //! Finds the running trainings that a change of weights affects: pinned keys need their generation, and other runs get
 //! other rewards. The statistics of runs tell both, for all gateways and also after a restart.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::iter;
 
 use generations::ModelRecord;
@@ -11,14 +11,38 @@ use super::Versions;
 use crate::problem::Problem;
 use crate::runs::UsedPin;
 use crate::scoring::{Backend, NamedReward};
-use crate::tenants::Account;
+use crate::tenants::{Account, ApiKey};
+
+/// Returns the id of a key; empty if the account may not see its tenant.
+pub(super) fn visible_id(account: &Account, key: &ApiKey) -> String {
+    if account.may_see(key.tenant.as_str()) { key.id.to_string() } else { String::new() }
+}
+
+/// Lists the ids of keys for people, and counts the empty ones, which are of other tenants.
+pub fn name_keys(ids: &[String]) -> String {
+    let mut names = Vec::from_iter(ids.iter().filter(|id| !id.is_empty()).cloned());
+    let hidden = ids.len() - names.len();
+    if hidden > 0 {
+        names.push(format!("{hidden} of other tenants"));
+    }
+    names.join(", ")
+}
+
+/// Returns the generation that a change removes. `record` and `generation` are its result.
+pub(super) fn removed_generation(action: VersionAction, record: &ModelRecord, generation: u64) -> Option<u64> {
+    match (action, &record.replacement) {
+        (VersionAction::Unload, _) => Some(generation),
+        (VersionAction::Load, Some(replacement)) => Some(replacement.replaced),
+        _ => None,
+    }
+}
 
 impl Versions {
     /// Returns the pinned keys that have lately had scores of these weights, and still need their generation.
-    pub(super) fn pinned_keys(&self, backend: &Backend) -> Vec<v1::PinnedKey> {
+    pub(super) fn pinned_keys(&self, account: &Account, backend: &Backend) -> Vec<v1::PinnedKey> {
         let keys = self.scoring.accounts.pinned_keys();
         let served = backend.runner.serving().version.map(|version| version.generation);
-        let mut found = BTreeSet::new();
+        let mut found = BTreeMap::new();
         for (run, pin) in self.scoring.runs.statistics.recent_callers() {
             let Some(UsedPin { key: id, generations }) = pin else { continue };
             let Some(key) = keys.iter().find(|key| key.id.as_str() == id) else { continue };
@@ -29,28 +53,17 @@ impl Versions {
                 let has_moved_on = served
                     .is_some_and(|served| served != generation && self.scoring.apply_pin(key, reward).fits(served));
                 if model.backend.name == backend.name && !has_moved_on {
-                    found.insert((id.clone(), generation));
+                    found.insert((id.clone(), generation), visible_id(account, key));
                 }
             }
         }
-        found.into_iter().map(|(id, generation)| v1::PinnedKey { id, generation }).collect()
+        found.into_iter().map(|((_, generation), id)| v1::PinnedKey { id, generation }).collect()
     }
 
-    /// Refuses a change that removes the generation of such a key. `record` and `generation` are the change's result.
-    pub(super) fn check_keeps_pins(
-        &self,
-        backend: &Backend,
-        action: VersionAction,
-        record: &ModelRecord,
-        generation: u64,
-    ) -> Result<(), Problem> {
-        let removed = match (action, &record.replacement) {
-            (VersionAction::Unload, _) => generation,
-            (VersionAction::Load, Some(replacement)) => replacement.replaced,
-            _ => return Ok(()),
-        };
-        let stopped = self.pinned_keys(backend).into_iter().filter(|key| key.generation == removed);
-        let keys = Vec::from_iter(stopped.map(|key| key.id)).join(", ");
+    /// Refuses to remove the generation of such a key.
+    pub(super) fn check_keeps_pins(&self, account: &Account, backend: &Backend, removed: u64) -> Result<(), Problem> {
+        let stopped = self.pinned_keys(account, backend).into_iter().filter(|key| key.generation == removed);
+        let keys = name_keys(&Vec::from_iter(stopped.map(|key| key.id)));
         if keys.is_empty() {
             return Ok(());
         }

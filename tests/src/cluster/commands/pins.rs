@@ -18,6 +18,8 @@ use crate::support::up::get;
 struct Lab {
     machines: Machines,
     operator: String,
+    /// A key that manages models, but sees no other tenants.
+    manager: String,
     unpinned: String,
     /// Keys with each kind of pin to generation 1.
     pinned: Vec<String>,
@@ -43,13 +45,14 @@ impl Lab {
             pins.map(|(pin, value)| create(&format!("--tenant {pin} --id {pin} --{pin} {}", value.as_str().unwrap())));
         let pinned = pinned.collect();
         let operator = create("--tenant operator --manages-models --sees-all");
+        let manager = create("--tenant manager --manages-models");
         let unpinned = create("--tenant team");
         let foreign = create("--tenant foreign --models other --generation 1");
 
         for _ in 0..2 {
             machines.add_gateway_with(&etcd.endpoints(), LONG_LEASE, &format!("--keys {file}"));
         }
-        let lab = Self { machines, operator, unpinned, pinned, foreign, folder };
+        let lab = Self { machines, operator, manager, unpinned, pinned, foreign, folder };
         lab.until_ready();
         lab
     }
@@ -69,8 +72,12 @@ impl Lab {
     }
 
     fn models(&self, arguments: &str) -> CommandOutput {
+        self.models_with(&self.operator, arguments)
+    }
+
+    fn models_with(&self, key: &str, arguments: &str) -> CommandOutput {
         let address = &self.machines.gateways[1].address;
-        run(&format!("models {arguments} --endpoint {address} --api-key {}", self.operator), "")
+        run(&format!("models {arguments} --endpoint {address} --api-key {key}"), "")
     }
 
     /// Returns the scores of a row; null if the key gets none.
@@ -144,7 +151,10 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     let promoted = lab.models("promote 2");
     assert_notes(
         &promoted,
-        &["other rewards now: the run of the tenant team with", "key fingerprint stays with generation 1"],
+        &[
+            "other rewards now: the run of the tenant team with",
+            "stay with generation 1: fingerprint, generation, reward-digest",
+        ],
     );
     assert!(!promoted.stderr.contains("tenant generation") && !promoted.stderr.contains("no more scores"));
 
@@ -169,6 +179,7 @@ async fn a_pinned_key_keeps_its_generation_until_the_operator_insists() {
     lab.machines.gateways[1].until_listens();
     lab.until_ready();
     assert_fails(&lab.models("unload 1"), 2, keys);
+    assert_fails(&lab.models_with(&lab.manager, "unload 1"), 2, "no more scores: 3 of other tenants;");
 
     assert_prints(&lab.models("unload 1 --force"), "generation 1 is unloaded");
     assert!(lab.pinned_scores().iter().all(|scores| !scores[0].is_number()));
@@ -272,6 +283,6 @@ async fn apply_and_rollback_name_what_stays_for_a_pinned_key() {
     std::fs::write(&file, format!("[{}]\nsource = {:?}", MODEL, copy.path_str())).unwrap();
     assert_notes(&lab.models(&format!("apply {}", file.display())), &["generation 1 is kept for its pinned keys"]);
 
-    assert_notes(&lab.models("rollback"), &["the pinned key generation stays with generation 1"]);
+    assert_notes(&lab.models("rollback"), &["these pinned keys stay with generation 1: generation"]);
     assert_eq!(lab.score(&lab.pinned[0]), old);
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write as _};
 
 use anyhow::{Result, ensure};
+use gateway::name_keys;
 use proto::v1::{ListVersionsRequest, ListVersionsResponse, ModelVersions, PinnedKey, RewardEffect};
 
 use super::args::ServedModel;
@@ -48,10 +49,15 @@ fn report_runs(changed_runs: &[String], after: &ListVersionsResponse, served: u6
             visible(&changed_runs.join("; "))
         );
     }
+
+    let mut staying = BTreeMap::<u64, Vec<String>>::new();
     for PinnedKey { id, generation } in &after.pinned_keys {
         if *generation != served && !after.stopped_keys.contains(id) {
-            note(&format!("the pinned key {id} stays with generation {generation}"));
+            staying.entry(*generation).or_default().push(id.clone());
         }
+    }
+    for (generation, ids) in staying {
+        note(&format!("these pinned keys stay with generation {generation}: {}", name_keys(&ids)));
     }
 }
 
@@ -64,13 +70,18 @@ fn warn_of_consequences(before: &ListVersionsResponse, after: &ListVersionsRespo
         );
     }
 
-    let stopped = after.stopped_keys.iter().filter(|key| !before.stopped_keys.contains(key));
-    let stopped = Vec::from_iter(stopped.map(String::as_str)).join(", ");
+    // the keys of other tenants all have the same empty id
+    let mut stopped = after.stopped_keys.clone();
+    for earlier in &before.stopped_keys {
+        if let Some(index) = stopped.iter().position(|id| id == earlier) {
+            stopped.remove(index);
+        }
+    }
     if !stopped.is_empty() {
         tracing::warn!(
             "these keys are pinned to the earlier weights, and get no more scores: {}; to let their runs continue, serve \
              those weights again, or change the pins with `assay keys update`",
-            visible(&stopped)
+            visible(&name_keys(&stopped))
         );
     }
 

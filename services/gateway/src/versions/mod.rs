@@ -122,12 +122,19 @@ impl Versions {
             let generation = generation.unwrap_or_default();
             if record == before {
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
-                return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: true });
+                return Ok(v1::ChangeVersionsResponse {
+                    versions,
+                    generation,
+                    is_unchanged: true,
+                    stopped_keys: Vec::new(),
+                });
             }
-            if let Some(removed) = removed_generation(action, &record, generation)
-                && !is_forced
-            {
-                self.check_keeps_pins(&account, &model, removed)?;
+            let mut stopped_keys = Vec::new();
+            if let Some(removed) = removed_generation(action, &record, generation) {
+                if !is_forced {
+                    self.check_keeps_pins(&account, &model, removed)?;
+                }
+                stopped_keys = self.keys_needing(&account, &model, removed);
             }
 
             let entry = ModelChange {
@@ -145,7 +152,7 @@ impl Versions {
                 tracing::info!(model = model.name, change = text, "the versions were changed");
                 self.scoring.accounts.record_change(&account, &model.name, &text);
                 let versions = Some(self.describe_when_followed(&model, &record, &change).await);
-                return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: false });
+                return Ok(v1::ChangeVersionsResponse { versions, generation, is_unchanged: false, stopped_keys });
             }
         }
         Err(Problem::new(Code::Unavailable, "the versions of this model keep being changed concurrently: try again"))

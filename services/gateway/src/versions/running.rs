@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::iter;
+use std::sync::Arc;
 
 use generations::ModelRecord;
 use proto::v1::{self, ProblemCode, VersionAction};
@@ -73,6 +74,21 @@ impl Versions {
              scores: {keys}; wait until their runs have ended, or pass --force to `unload` or `load --replace`"
         );
         Err(Problem::new(ProblemCode::BadRequest, message))
+    }
+
+    /// Returns the ids of all keys whose pin fits this generation and no other, whether or not they are in use.
+    pub(super) fn keys_needing(&self, account: &Account, backend: &Backend, generation: u64) -> Vec<String> {
+        let has_weights =
+            |reward: &&Arc<NamedReward>| reward.main_backend().is_some_and(|main| main.name == backend.name);
+        let rewards = Vec::from_iter(self.scoring.rewards.values().filter(has_weights));
+
+        let mut keys = self.scoring.accounts.pinned_keys();
+        keys.retain(|key| {
+            let mut permitted = rewards.iter().filter(|reward| key.check_model(&reward.name).is_ok());
+            permitted.any(|reward| self.scoring.apply_pin(key, reward).fitting_generations() == [generation])
+        });
+        keys.sort_by(|first, second| first.id.as_str().cmp(second.id.as_str()));
+        keys.iter().map(|key| visible_id(account, key)).collect()
     }
 
     /// Describes the runs that have lately had scores without a pin, from a reward that changes.

@@ -286,3 +286,16 @@ async fn apply_and_rollback_name_what_stays_for_a_pinned_key() {
     assert_notes(&lab.models("rollback"), &["these pinned keys stay with generation 1: generation"]);
     assert_eq!(lab.score(&lab.pinned[0]), old);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unload_and_replace_name_the_idle_keys_that_they_stop() {
+    let etcd = EtcdCluster::start(1).await;
+    let lab = Lab::start(&etcd);
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
+    assert_notes(&lab.models_with(&lab.manager, "unload 1"), &["no more scores: 3 of other tenants;"]);
+
+    assert_prints(&lab.models("load --generation 1 --promote"), "generation 1 is served");
+    assert_eq!(lab.models("sleep").status, Some(0));
+    assert_notes(&lab.models("load new --replace"), &["no more scores: fingerprint, generation, reward-digest;"]);
+}

@@ -186,7 +186,16 @@ impl ModelClient {
 
         let changed = timeout(CHANGE_TIMEOUT, self.gateway().change_versions(request)).await;
         let silence = || Status::unavailable("it does not answer: `assay models list` shows if the change was made");
-        changed.unwrap_or_else(|_| Err(silence())).map_err(|status| self.error(&status))
+        let changed = changed.unwrap_or_else(|_| Err(silence())).map_err(|status| self.error(&status))?;
+        if !changed.stopped_keys.is_empty() {
+            tracing::warn!(
+                "these keys are pinned to the weights that this removes, so unless new ones fit their pins, they get no \
+                 more scores: {}; to let their runs continue, load those weights again with --generation, or change the \
+                 pins with `assay keys update`",
+                visible(&gateway::name_keys(&changed.stopped_keys))
+            );
+        }
+        Ok(changed)
     }
 
     pub(super) fn error(&self, status: &Status) -> Error {

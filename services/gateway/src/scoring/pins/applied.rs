@@ -39,6 +39,12 @@ impl AppliedPin<'_> {
         served.into_iter().chain(serving.loaded.keys().rev().copied()).find(|generation| self.fits(*generation))
     }
 
+    /// Returns all loaded generations that fit.
+    pub(crate) fn fitting_generations(&self) -> Vec<u64> {
+        let Some(backend) = self.reward.main_backend() else { return Vec::new() };
+        backend.runner.serving().loaded.keys().copied().filter(|generation| self.fits(*generation)).collect()
+    }
+
     /// Returns true if a generation is loaded, and the key accepts its scores.
     pub(crate) fn fits(&self, generation: u64) -> bool {
         let Self { accounts, key, reward, whole } = *self;

@@ -21,6 +21,8 @@ pub struct RecordChange {
     pub(crate) expected: Option<u64>,
     /// The digest that the files to load must have; None for any.
     pub(crate) digest: Option<String>,
+    /// The digest of the files that pinned keys have got as this generation.
+    pub pinned_digest: Option<String>,
 }
 
 /// Maximum number of versions that a record holds.
@@ -44,6 +46,7 @@ impl From<ChangeVersionsRequest> for RecordChange {
             replaces: request.replace,
             expected: optional(request.expect),
             digest: optional(request.digest),
+            pinned_digest: None,
         }
     }
 }
@@ -146,6 +149,7 @@ impl RecordChange {
         }
 
         let has_source = match record.source_of(generation) {
+            Some(_) if self.source.is_configured() && record.unloaded.contains(&generation) => true,
             Some(loaded) => loaded.weights == self.source,
             None if record.unloaded.contains(&generation) => false,
             None => self.source.is_configured() && is_of_settings(record, observed, generation),
@@ -155,7 +159,10 @@ impl RecordChange {
     }
 
     fn load(&self, record: &mut ModelRecord, observed: &Observed) -> Result<u64, String> {
-        if let Some(index) = record.unloaded.iter().position(|unloaded| Some(*unloaded) == self.generation) {
+        let earlier_digest = self.earlier_digest(record, observed);
+        if let Some(index) = record.unloaded.iter().position(|unloaded| Some(*unloaded) == self.generation)
+            && (self.source.is_configured() || earlier_digest.is_none())
+        {
             // the version of the replicas' settings, whose source they know
             return Ok(record.unloaded.remove(index));
         }
@@ -173,17 +180,29 @@ impl RecordChange {
         let generation = self.generation.unwrap_or(latest.saturating_add(1));
         match record.source_of(generation) {
             Some(loaded) if loaded.weights == self.source => {}
-            None if generation > latest => {
+            None if generation > latest || earlier_digest.is_some() => {
+                expect_digest(record, generation, earlier_digest.filter(|_| generation <= latest).as_deref())?;
                 record.add_version(VersionSource { generation, weights: self.source.clone() })
             }
             _ => {
-                let advice = "leave it out to get the next number";
+                let advice = "leave it out to get the next number, and pin keys to that with `assay keys update`";
                 return Err(format!(
                     "generation {generation} is or was used for other weights, or a greater one was: {advice}"
                 ));
             }
         }
         Ok(generation)
+    }
+
+    /// Returns the digest of the generation to load, if replicas have held it and no longer do.
+    fn earlier_digest(&self, record: &ModelRecord, observed: &Observed) -> Option<String> {
+        let generation = self.generation?;
+        let is_configured = is_of_settings(record, observed, generation) && !record.unloaded.contains(&generation);
+        if is_configured || record.may_load(generation) || observed.versions.contains_key(&generation) {
+            return None;
+        }
+        let content = record.contents.iter().find(|content| content.generation == generation);
+        content.map(|content| &content.digest).or(self.pinned_digest.as_ref()).cloned()
     }
 }
 

@@ -218,3 +218,24 @@ fn loads_that_are_given_up_leave_only_a_promotion_that_was_asked_for() {
         assert_eq!(record.promoted, promoted, "{commands:?}");
     }
 }
+
+#[test]
+fn the_generation_of_the_settings_is_loaded_from_a_source_and_unloaded_again() {
+    let content =
+        WeightsContent { generation: 1, digest: "a".repeat(64), settings: Some("/first".to_owned()), commit: None };
+    let unloaded = ModelRecord {
+        promoted: Some(2),
+        latest: Some(2),
+        unloaded: vec![1],
+        contents: vec![content],
+        ..ModelRecord::default()
+    };
+    let mut record = unloaded.clone();
+
+    assert_eq!(change(VersionAction::Load, 1).apply(&mut record, &ready(&[2])), Ok(Some(1)));
+    assert!(record.source_of(1).is_some());
+    let without_source = RecordChange { source: WeightsSource::default(), ..change(VersionAction::Load, 1) };
+    assert_eq!(without_source.apply(&mut record, &ready(&[2, 1])), Ok(Some(1)));
+    assert_eq!(change(VersionAction::Unload, 1).apply(&mut record, &ready(&[2, 1])), Ok(Some(1)));
+    assert_eq!(record, unloaded);
+}

@@ -223,6 +223,11 @@ impl Accounts {
         self.pins.has_got(key, model, served)
     }
 
+    /// Returns the digest of the files that a key has got as this generation of a model.
+    pub(crate) fn pinned_digest(&self, model: &str, generation: u64) -> Option<String> {
+        self.pins.digest(model, generation)
+    }
+
     /// Returns true while older keys are in force, because the current ones cannot be read.
     pub(crate) fn has_invalid_keys(&self) -> bool {
         self.keys.as_ref().is_some_and(|keys| keys.has_invalid())

@@ -94,6 +94,15 @@ impl GenerationPins {
         Some(pins.iter().find(|pin| pin.is_for(key.id.as_str(), model, generation))?.check(served).is_ok())
     }
 
+    /// Returns the digest in the last pin to a generation of a model.
+    pub(super) fn digest(&self, model: &str, generation: u64) -> Option<String> {
+        let pins = self.pins.lock();
+        pins.iter()
+            .rev()
+            .filter(|pin| pin.model == model && pin.generation == generation)
+            .find_map(|pin| pin.digest.clone())
+    }
+
     /// Blocks once for each key. Fails if nothing else would keep the pin over a restart.
     fn write_to_file(&self, pin: &GenerationPin) -> Result<(), Problem> {
         let Some(path) = &self.path else { return Ok(()) };

@@ -108,7 +108,9 @@ impl Versions {
         if action == VersionAction::Load && !request.adapter.is_empty() {
             self.check_adapter_reaches(&request.model)?;
         }
-        let change = RecordChange::from(request);
+        let pinned_digest = self.scoring.pinned_digest(&model, request.generation);
+        let mut change = RecordChange::from(request);
+        change.pinned_digest = pinned_digest;
         let key_id = account.key.as_ref().map(|proven| proven.key.id.to_string()).unwrap_or_default();
 
         for _ in 0..MAX_WRITE_ATTEMPTS {

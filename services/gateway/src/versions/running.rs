@@ -63,6 +63,12 @@ impl Versions {
 
     /// Refuses to remove the generation of such a key.
     pub(super) fn check_keeps_pins(&self, account: &Account, backend: &Backend, removed: u64) -> Result<(), Problem> {
+        // its keys get no scores as it is, for example after a load of the wrong files
+        let serving = backend.runner.serving();
+        if serving.ready > 0 && !serving.loaded.contains_key(&removed) {
+            return Ok(());
+        }
+
         let stopped = self.pinned_keys(account, backend).into_iter().filter(|key| key.generation == removed);
         let keys = name_keys(&Vec::from_iter(stopped.map(|key| key.id)));
         if keys.is_empty() {

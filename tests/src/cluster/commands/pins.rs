@@ -299,3 +299,30 @@ async fn unload_and_replace_name_the_idle_keys_that_they_stop() {
     assert_eq!(lab.models("sleep").status, Some(0));
     assert_notes(&lab.models("load new --replace"), &["no more scores: fingerprint, generation, reward-digest;"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pinned_generation_is_loaded_again_only_with_its_own_files() {
+    let etcd = EtcdCluster::start(1).await;
+    let lab = Lab::start(&etcd);
+    let keys = lab.folder.path().join("keys.toml");
+    let key = run(&format!("keys create --file {} --tenant late --generation 2", keys.display()), "").stdout;
+    let own = ModelFolder::copy_golden(MODEL).flip_unsampled_bit();
+    assert_prints(&lab.models(&format!("load {}", own.path_str())), "generation 2 is loaded");
+    until("the key gets scores", || lab.score(key.trim())[0].is_number());
+    let before = lab.score(key.trim());
+    lab.until_shared(1);
+
+    // after a later load, only the pin has the digest of generation 2
+    assert_prints(&lab.models("unload 2 --force"), "generation 2 is unloaded");
+    lab.machines.add_weights("new");
+    assert_prints(&lab.models("load new --promote"), "generation 3 is served");
+    let refused = lab.models("load new --generation 2");
+    assert_fails(&refused, 2, "as a new generation, without --digest, pin keys to that");
+    assert_fails(&refused, 2, "generation 2 is unloaded again");
+
+    assert_prints(&lab.models(&format!("load {} --generation 2", own.path_str())), "generation 2 is loaded");
+    until("the key gets its scores again", || lab.score(key.trim()) == before);
+
+    assert_prints(&lab.models("unload 1"), "generation 1 is unloaded");
+    assert_fails(&lab.models("load new --generation 1"), 2, "generation 1 stands for weights with the digest");
+}

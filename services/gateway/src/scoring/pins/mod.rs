@@ -17,6 +17,7 @@ use runtime::axum::http::HeaderMap;
 use self::applied::{AppliedPin, PinFit};
 pub(crate) use self::stopped::{StoppedKey, stopped_keys};
 use super::ScoringService;
+use super::backend::Backend;
 use super::caller::Caller;
 use super::named_reward::NamedReward;
 use super::options::CallOptions;
@@ -27,6 +28,13 @@ use crate::tenants::ApiKey;
 impl ScoringService {
     pub(crate) fn apply_pin<'a>(&'a self, key: &'a ApiKey, reward: &'a NamedReward) -> AppliedPin<'a> {
         AppliedPin { accounts: &self.accounts, key, reward, whole: self.whole_of(reward) }
+    }
+
+    /// Returns the digest of the files that keys have got under their pin to a generation of these weights.
+    pub(crate) fn pinned_digest(&self, backend: &Backend, generation: u64) -> Option<String> {
+        let models = self.rewards.values().flat_map(|reward| reward.models());
+        let mut of_weights = models.filter(|model| model.backend.name == backend.name);
+        of_weights.find_map(|model| self.accounts.pinned_digest(model.charged_name(), generation))
     }
 
     /// Returns the options of a call with a pinned key. They name even the served generation, because a promotion may

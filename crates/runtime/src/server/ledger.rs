@@ -5,11 +5,12 @@
 //!
 //! Requests for memory are served in order, with these exceptions:
 //! - One that exceeds the limit of its stream or connection blocks no other.
-//! - One that exceeds the limit of its tenant blocks only later ones of this tenant.
+//! - One that exceeds the limit of its tenant blocks only later ones of this tenant. Those of less than half its size
+//!   pass it, the smallest first, as long as it would have to wait without them too.
 //! - One whose tenant holds nothing blocks all later ones. After [`MAX_BLOCKING_TIME`] small tenants may pass it.
 //! - One for a message that already holds memory comes first, because others may wait for that memory.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -35,22 +36,27 @@ struct State {
     tenants: HashMap<Arc<str>, usize>,
     /// A queue for each tenant, so that the thousands of requests of a blocked tenant cost no time.
     waiting: HashMap<Arc<str>, BTreeMap<QueuePosition, Waiter>>,
+    /// The same requests, by their tenant and their bytes.
+    waiting_by_size: BTreeSet<(Arc<str>, usize, QueuePosition)>,
     next_number: u64,
     is_contended: bool,
 }
 
 /// The tenant, connection and stream that a reservation counts for.
+#[derive(Clone)]
 pub(super) struct Owner {
     pub(super) tenant: Arc<str>,
     connection: HeldBytes,
     stream: HeldBytes,
+    /// The [`Waiter::held_by_passers`] of the request that the reservation has passed.
+    passers: Option<HeldBytes>,
 }
 
-/// Number of bytes that a connection or a stream holds.
+/// Number of bytes that a connection, a stream or the passers of a request hold.
 pub(super) type HeldBytes = Arc<AtomicUsize>;
 
 /// The order of requests for memory, across tenants.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct QueuePosition {
     is_new_message: bool,
     number: u64,
@@ -61,6 +67,8 @@ struct Waiter {
     owner: Arc<Owner>,
     /// Number of bytes that the same message already holds.
     held_by_message: usize,
+    /// Number of bytes that requests of its tenant hold because they have passed it.
+    held_by_passers: HeldBytes,
     bytes: usize,
     grant: oneshot::Sender<Permit>,
 }
@@ -103,7 +111,7 @@ const SMALL_TENANT_DIVISOR: usize = 64;
 impl Owner {
     /// Creates the owner for a new stream of a connection.
     pub(super) fn new(tenant: Arc<str>, connection: &HeldBytes) -> Arc<Self> {
-        Arc::new(Self { tenant, connection: Arc::clone(connection), stream: HeldBytes::default() })
+        Arc::new(Self { tenant, connection: Arc::clone(connection), stream: HeldBytes::default(), passers: None })
     }
 
     /// Returns the number of bytes that the stream holds.
@@ -112,7 +120,7 @@ impl Owner {
     }
 
     fn update_held(&self, update: impl Fn(usize) -> usize) {
-        for held in [&self.connection, &self.stream] {
+        for held in [&self.connection, &self.stream].into_iter().chain(&self.passers) {
             held.store(update(held.load(Ordering::Relaxed)), Ordering::Relaxed);
         }
     }
@@ -145,7 +153,9 @@ impl Ledger {
     pub(super) fn reserve_more(&self, owner: &Arc<Owner>, held_by_message: usize, bytes: usize) -> PendingPermit {
         let (grant, permit) = oneshot::channel();
         let bytes = bytes.min(self.max_message_bytes());
-        let waiter = Waiter { since: Instant::now(), owner: Arc::clone(owner), held_by_message, bytes, grant };
+        let held_by_passers = HeldBytes::default();
+        let waiter =
+            Waiter { since: Instant::now(), owner: Arc::clone(owner), held_by_message, held_by_passers, bytes, grant };
         let position = self.state.lock().push(waiter);
         self.settle();
         PendingPermit { ledger: self.clone(), tenant: Arc::clone(&owner.tenant), position, permit }
@@ -173,17 +183,19 @@ impl State {
     fn push(&mut self, waiter: Waiter) -> QueuePosition {
         let position = QueuePosition { is_new_message: waiter.held_by_message == 0, number: self.next_number };
         self.next_number += 1;
+        self.waiting_by_size.insert((Arc::clone(&waiter.owner.tenant), waiter.bytes, position));
         self.waiting.entry(Arc::clone(&waiter.owner.tenant)).or_default().insert(position, waiter);
         position
     }
 
     fn remove(&mut self, tenant: &str, position: QueuePosition) -> Option<Waiter> {
         let queue = self.waiting.get_mut(tenant)?;
-        let waiter = queue.remove(&position);
+        let waiter = queue.remove(&position)?;
         if queue.is_empty() {
             self.waiting.remove(tenant);
         }
-        waiter
+        self.waiting_by_size.remove(&(Arc::clone(&waiter.owner.tenant), waiter.bytes, position));
+        Some(waiter)
     }
 
     /// Removes the requests that now fit from the queues, in order, and reserves their memory.
@@ -206,7 +218,7 @@ impl State {
                 continue;
             }
 
-            let exceeded = self.exceeded_limit(budget, waiter);
+            let exceeded = self.exceeded_limit(budget, waiter, 0);
             self.is_contended |= exceeded.is_some_and(|limit| limit != ExceededLimit::Stream);
             match exceeded {
                 Some(ExceededLimit::Budget) if waiter.since.elapsed() < MAX_BLOCKING_TIME => break,
@@ -214,7 +226,10 @@ impl State {
                     is_budget_full = true;
                     continue;
                 }
-                Some(ExceededLimit::Tenant) => continue,
+                Some(ExceededLimit::Tenant) => {
+                    granted.extend(std::iter::from_fn(|| self.grant_passer(budget, &tenant, position)));
+                    continue;
+                }
                 Some(ExceededLimit::Stream | ExceededLimit::Connection) => {}
                 None => {
                     if let Some(waiter) = self.remove(&tenant, position) {
@@ -228,25 +243,53 @@ impl State {
         granted
     }
 
+    /// Removes a small request that may pass the one at `position`, and reserves its memory.
+    fn grant_passer(&mut self, budget: usize, tenant: &Arc<str>, position: QueuePosition) -> Option<Waiter> {
+        let queue = &self.waiting[tenant];
+        let blocked = &queue[&position];
+        let passers = Arc::clone(&blocked.held_by_passers);
+        // once only its passers keep it out, further ones could starve it
+        if self.exceeded_limit(budget, blocked, passers.load(Ordering::Relaxed)) != Some(ExceededLimit::Tenant) {
+            return None;
+        }
+
+        // the calls of a step have similar sizes, and so keep their order
+        let bound = |bytes| (Arc::clone(tenant), bytes, QueuePosition::default());
+        for &(_, _, small) in self.waiting_by_size.range(bound(0)..bound(blocked.bytes.div_ceil(2))) {
+            match self.exceeded_limit(budget, &queue[&small], 0) {
+                Some(ExceededLimit::Stream | ExceededLimit::Connection) => {}
+                Some(ExceededLimit::Tenant | ExceededLimit::Budget) => break,
+                None => {
+                    let mut passer = self.remove(tenant, small)?;
+                    Arc::make_mut(&mut passer.owner).passers = Some(passers);
+                    self.hold(&passer.owner, passer.bytes);
+                    return Some(passer);
+                }
+            }
+        }
+        None
+    }
+
     fn held_by(&self, tenant: &str) -> usize {
         self.tenants.get(tenant).copied().unwrap_or_default()
     }
 
-    /// Returns the limit that a request for memory exceeds; None if it fits.
-    fn exceeded_limit(&self, budget: usize, waiter: &Waiter) -> Option<ExceededLimit> {
+    /// Returns the limit that a request for memory exceeds once its tenant has released some bytes; None if it fits.
+    fn exceeded_limit(&self, budget: usize, waiter: &Waiter, released: usize) -> Option<ExceededLimit> {
         let &Waiter { ref owner, held_by_message, bytes, .. } = waiter;
         let exceeds = |held: &HeldBytes, limit: usize| {
             let held = held.load(Ordering::Relaxed);
             held > held_by_message && held + bytes > limit
         };
-        let held_by_tenant = self.held_by(&owner.tenant);
+        let held = self.held.saturating_sub(released);
+        let held_by_tenant = self.held_by(&owner.tenant).saturating_sub(released);
 
         if exceeds(&owner.stream, budget / 8) {
             Some(ExceededLimit::Stream)
         } else if exceeds(&owner.connection, budget / 4) {
             Some(ExceededLimit::Connection)
-        } else if held_by_message > 0 && self.held <= held_by_message
-            || shortfall(budget as u64, self.held as u64, held_by_tenant as u64, bytes as u64) == 0
+        } else if held_by_message > 0 && held <= held_by_message
+            || shortfall(budget as u64, held as u64, held_by_tenant as u64, bytes as u64) == 0
         {
             None
         } else {
@@ -303,7 +346,13 @@ impl Permit {
 
     /// Adds another reservation of the same owner to this one.
     pub(super) fn join(&mut self, mut other: Self) {
-        self.bytes += std::mem::take(&mut other.bytes);
+        let bytes = std::mem::take(&mut other.bytes);
+        self.bytes += bytes;
+
+        // only one of the two may have passed a request
+        let mut state = self.ledger.state.lock();
+        state.release(&other.owner, bytes);
+        state.hold(&self.owner, bytes);
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -1,5 +1,7 @@
 //! The order in which requests for memory are granted, and which of them block others.
 
+use std::collections::VecDeque;
+
 use futures_util::FutureExt as _;
 
 use super::*;
@@ -53,12 +55,12 @@ fn a_flooding_tenant_leaves_memory_for_other_tenants() {
 fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
     let ledger = Ledger::new(BUDGET_BYTES);
     let held = [(); 4].map(|()| try_reserve(&ledger, &owner("a"), 90).unwrap());
-    let mut large = ledger.reserve(&owner("a"), 90);
+    let mut large = ledger.reserve(&owner("a"), 80);
     assert!((&mut large).now_or_never().is_none() && ledger.is_contended());
 
-    // a small request of the same tenant would fit but waits behind it; another tenant does not wait
-    let mut small = ledger.reserve(&owner("a"), 1);
-    assert!((&mut small).now_or_never().is_none());
+    // a similar request of the same tenant would fit but waits behind it; another tenant does not wait
+    let mut similar = ledger.reserve(&owner("a"), 40);
+    assert!((&mut similar).now_or_never().is_none());
     assert!(try_reserve(&ledger, &owner("b"), 50).is_some());
 
     // a request of a tenant that holds nothing takes precedence
@@ -70,8 +72,80 @@ fn waiters_are_served_in_order_without_needlessly_blocking_other_tenants() {
 
     drop(held);
     let large = large.now_or_never().flatten().unwrap();
-    let small = small.now_or_never().flatten().unwrap();
-    assert_eq!((large.bytes(), small.bytes(), ledger.is_contended()), (90, 1, false));
+    let similar = similar.now_or_never().flatten().unwrap();
+    assert_eq!((large.bytes(), similar.bytes(), ledger.is_contended()), (80, 40, false));
+}
+
+#[test]
+fn small_requests_that_fit_pass_the_large_ones_of_their_tenant() {
+    let ledger = Ledger::new(BUDGET_BYTES);
+    let stream = owner("a");
+    let _held = [try_reserve(&ledger, &stream, 100), try_reserve(&ledger, &owner("a"), 250)];
+    let _step = [(); 20].map(|()| ledger.reserve(&owner("a"), 90));
+    let _at_limit_of_stream = ledger.reserve(&stream, 1);
+
+    for _ in 0..100 {
+        assert!(try_reserve(&ledger, &owner("a"), 40).is_some());
+    }
+
+    // the limit of the tenant holds for them too
+    let first = try_reserve(&ledger, &owner("a"), 40).unwrap();
+    let mut second = ledger.reserve(&owner("a"), 40);
+    assert!((&mut second).now_or_never().is_none());
+    drop(first);
+    assert!(second.now_or_never().is_some());
+}
+
+/// Returns the number of rounds in which ten large requests get their memory beside floods of small ones. Each
+/// request holds its memory for three rounds.
+fn rounds_of_step(large_bytes: usize, flooding_tenants: &[&str]) -> usize {
+    let ledger = Ledger::new(BUDGET_BYTES);
+    let mut step = Vec::from_iter((0..10).map(|_| ledger.reserve(&owner("a"), large_bytes)));
+    let mut flood = Vec::new();
+    let mut held = VecDeque::from([Vec::new(), Vec::new()]);
+
+    let mut rounds = 0;
+    while !step.is_empty() && rounds < 200 {
+        for tenant in flooding_tenants {
+            flood.extend((0..20).map(|_| ledger.reserve(&owner(tenant), 5)));
+        }
+        let mut permits = Vec::new();
+        let mut take = |pending: &mut PendingPermit| pending.now_or_never().flatten().map(|it| permits.push(it));
+        flood.retain_mut(|pending| take(pending).is_none());
+        step.retain_mut(|pending| take(pending).is_none());
+        held.push_back(permits);
+        held.pop_front();
+        rounds += 1;
+    }
+    rounds
+}
+
+#[test]
+fn floods_of_small_requests_do_not_starve_large_ones() {
+    for large_bytes in [90, 150, 300, BUDGET_BYTES / 2] {
+        for tenants in [&["a"][..], &["a", "b"]] {
+            let usual = rounds_of_step(large_bytes, &tenants[1..]);
+            let rounds = rounds_of_step(large_bytes, tenants);
+            assert!(rounds <= (2 * usual).min(60), "{large_bytes} bytes beside {tenants:?}: {rounds} against {usual}");
+        }
+    }
+}
+
+#[test]
+fn passing_ends_when_only_passers_keep_a_request_out_also_if_they_grow() {
+    let ledger = Ledger::new(BUDGET_BYTES);
+    let earlier = try_reserve(&ledger, &owner("a"), 100).unwrap();
+    let mut large = ledger.reserve(&owner("a"), BUDGET_BYTES / 2);
+    let stream = owner("a");
+    let mut grown = try_reserve(&ledger, &stream, 10).unwrap();
+    grown.join(ledger.reserve_more(&stream, 10, 30).now_or_never().flatten().unwrap());
+    let passer = try_reserve(&ledger, &owner("a"), 10).unwrap();
+
+    drop((grown, earlier));
+    assert!(try_reserve(&ledger, &owner("a"), 10).is_none() && (&mut large).now_or_never().is_none());
+    drop(passer);
+    assert!(large.now_or_never().is_some());
+    assert!(ledger.state.lock().waiting_by_size.is_empty());
 }
 
 #[test]

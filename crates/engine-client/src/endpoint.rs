@@ -4,6 +4,7 @@ use std::iter;
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, RETRY_AFTER};
 use hyper::http::response::Parts;
 use hyper::{Method, Request, StatusCode, Uri};
@@ -96,7 +97,11 @@ impl Endpoint {
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.call(Method::GET, path, String::new(), MAX_ANSWER_BYTES).await
+        self.parse(path, &self.get_bytes(path, MAX_ANSWER_BYTES).await?)
+    }
+
+    pub(crate) async fn get_bytes(&self, path: &str, max_bytes: usize) -> Result<Bytes, Error> {
+        self.call(Method::GET, path, String::new(), max_bytes).await
     }
 
     /// Posts a body whose answer may have this many tokens.
@@ -104,16 +109,10 @@ impl Endpoint {
         let text = body.to_string();
         // as a value, each id takes many times its size
         drop(body);
-        self.call(Method::POST, path, text, MAX_ANSWER_BYTES + tokens * MAX_BYTES_PER_TOKEN).await
+        self.parse(path, &self.call(Method::POST, path, text, MAX_ANSWER_BYTES + tokens * MAX_BYTES_PER_TOKEN).await?)
     }
 
-    async fn call<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: String,
-        max_bytes: usize,
-    ) -> Result<T, Error> {
+    async fn call(&self, method: Method, path: &str, body: String, max_bytes: usize) -> Result<Bytes, Error> {
         let is_work = method == Method::POST;
         let mut request = Request::builder().method(method).uri(format!("{}{path}", self.url));
         if let Some(key) = &self.key {
@@ -142,7 +141,11 @@ impl Endpoint {
         if head.status != StatusCode::OK {
             return Err(self.refusal(&head, &body, is_work));
         }
-        serde_json::from_slice(&body).map_err(|error| Error::Malformed(self.quote(&format!("{path}: {error}"))))
+        Ok(body)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, path: &str, body: &[u8]) -> Result<T, Error> {
+        serde_json::from_slice(body).map_err(|error| Error::Malformed(self.quote(&format!("{path}: {error}"))))
     }
 
     /// vLLM answers work with 503 while its queue is full. A proxy before a dead engine answers a GET so too.

@@ -151,6 +151,14 @@ impl Engine {
         self.slots
     }
 
+    /// Asks for the number of its data-parallel ranks, which compute separate requests; None if it does not tell.
+    pub async fn data_parallel_size(&self) -> Option<usize> {
+        match self.program {
+            Program::Vllm => vllm::data_parallel_size(&self.endpoint).await,
+            Program::LlamaCpp => None,
+        }
+    }
+
     /// Continues a prompt greedily, until the model ends its turn or has written `max_tokens`.
     ///
     /// # Errors

@@ -161,3 +161,20 @@ async fn a_score_is_one_finite_logit_for_all_tokens() {
     assert_fails(engine("vllm", post(StatusCode::NOT_FOUND)).await.read_score(&PROMPT).await, "has no /classify");
     assert_fails(engine("llamacpp", post("")).await.read_score(&PROMPT).await, "a reward model needs vLLM");
 }
+
+#[tokio::test]
+async fn the_metrics_of_vllm_tell_its_data_parallel_size() {
+    let rank = |rank| {
+        let bucket = format!("vllm:e2e_request_latency_seconds_bucket{{engine=\"{rank}\",le=\"0.3\"}} 0.0\n");
+        bucket.repeat(1000) + &format!("vllm:num_requests_running{{model_name=\"m\",engine=\"{rank}\"}} 0.0\n")
+    };
+    let other_labels = "vllm:num_requests_running{search_engine=\"0\"} 0.0\nproxy_calls{engine=\"a\"} 1.0\n";
+    for (metrics, size) in [
+        (get(String::from_iter((0..8).map(rank))), Some(8)),
+        (get(rank(3) + other_labels), Some(1)),
+        (get(other_labels), None),
+        (get(StatusCode::NOT_FOUND), None),
+    ] {
+        assert_eq!(engine("vllm", metrics).await.data_parallel_size().await, size);
+    }
+}

@@ -1,6 +1,6 @@
-//! The calls of vLLM: OpenAI's completions, with its extensions for token ids, and `/classify`.
+//! The calls of vLLM: OpenAI's completions, with its extensions for token ids, `/classify` and `/metrics`.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use hyper::StatusCode;
 use serde::Deserialize;
@@ -13,6 +13,8 @@ use crate::error::Error;
 
 /// The number of sequences that vLLM computes at a time by default. It does not tell its setting.
 pub(crate) const DEFAULT_SLOTS: usize = 256;
+/// Maximum size of `/metrics`, which repeats all its histograms for each data-parallel rank.
+const MAX_METRICS_BYTES: usize = 32 << 20;
 
 #[derive(Deserialize)]
 struct Answer<Choice> {
@@ -63,6 +65,15 @@ struct Logits {
 
 pub(crate) fn tokenize_body(model: &str, text: &str) -> Value {
     json!({ "model": model, "prompt": text, "add_special_tokens": false })
+}
+
+/// Counts the values of the label `engine`, as in `vllm:num_requests_running{engine="0",model_name="m"} 0.0`.
+pub(crate) async fn data_parallel_size(endpoint: &Endpoint) -> Option<usize> {
+    let metrics = endpoint.get_bytes("/metrics", MAX_METRICS_BYTES).await.ok()?;
+    let samples = str::from_utf8(&metrics).ok()?.lines().filter(|line| line.starts_with("vllm:"));
+    let labels = samples.flat_map(|sample| sample.split(['{', ',', '}']));
+    let ranks: HashSet<_> = labels.filter(|label| label.starts_with("engine=")).collect();
+    (!ranks.is_empty()).then_some(ranks.len())
 }
 
 pub(crate) async fn generate(

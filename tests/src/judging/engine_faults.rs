@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::support::assay::wait_until;
-use crate::support::fake_engine::{FakeEngine, Fault, SLOTS, probability, workdir};
+use crate::support::fake_engine::{FakeEngine, Fault, SLOTS, WORDINGS, probability, workdir};
 use crate::support::up::UpServer;
 use crate::support::workdir::Workdir;
 
@@ -175,6 +175,22 @@ fn a_full_queue_costs_no_attempt_and_shrinks_the_window() {
     // a question takes two calls, and the first window is refused
     let calls = engine.state().calls;
     assert!(calls < 400, "{calls}");
+}
+
+#[test]
+fn each_rank_in_the_metrics_gets_two_questions_unless_a_window_is_chosen() {
+    // without ranks, the first window holds 32 short questions
+    for (keys, window) in [("", 40), ("engine.window = 3", 3)] {
+        let engine = FakeEngine::start();
+        engine.state().data_parallel_size = 20;
+        engine.state().fault = Some(Box::new(|_| Some(Fault::Stall)));
+        let workdir = workdir(&[&engine], keys, []);
+        workdir.write("thinks.toml", WORDINGS);
+        let served = Served { up: workdir.serve("--reward reward.toml"), workdir, keys: Default::default() };
+
+        let _call = served.send(0, 0..50, TIMEOUT);
+        wait_until("the window is full", TIMEOUT, || engine.state().open_calls == window);
+    }
 }
 
 #[test]

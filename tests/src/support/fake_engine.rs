@@ -56,6 +56,8 @@ pub(crate) struct EngineState {
     pub(crate) key: Option<&'static str>,
     /// Number of calls beyond which it refuses, as with `--max-num-queued-reqs`.
     pub(crate) room: Option<usize>,
+    /// Number of the ranks that its metrics list.
+    pub(crate) data_parallel_size: usize,
     /// True if it computes nothing, not even a probe.
     pub(crate) is_hung: bool,
     /// Without it, there is no `/classify`.
@@ -122,6 +124,7 @@ impl FakeEngine {
         let models = json!({ "data": [{ "id": "judge", "owned_by": "vllm", "max_model_len": 131_072 }] });
         let routes = Router::new()
             .route("/v1/models", get(Json(models)))
+            .route("/metrics", get(metrics))
             .route("/tokenize", post(tokenize))
             .route("/v1/completions", post(complete))
             .route("/classify", post(classify))
@@ -157,6 +160,12 @@ impl FakeEngine {
     pub(crate) fn critique_tokens(&self) -> u64 {
         self.shared.encode(CRITIQUE).len() as u64 + 1
     }
+}
+
+async fn metrics(State(shared): State<Arc<Shared>>) -> String {
+    let samples = (0..shared.state().data_parallel_size)
+        .map(|rank| format!("vllm:num_requests_running{{engine=\"{rank}\"}} 0.0\n"));
+    Vec::from_iter(samples).concat()
 }
 
 async fn tokenize(State(shared): State<Arc<Shared>>, headers: HeaderMap, Json(body): Json<Value>) -> Response {

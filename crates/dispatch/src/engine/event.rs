@@ -43,8 +43,13 @@ pub enum EngineEvent {
 /// The number of questions that a server may have at a time.
 #[derive(Debug, Clone, Copy)]
 pub enum WindowLimit {
-    /// The engine has this many slots. It gets as few questions as keep it busy.
-    Slots(usize),
+    /// The engine gets as few questions as keep it busy.
+    Adaptive {
+        /// Number of its slots.
+        slots: usize,
+        /// Number of its data-parallel ranks.
+        ranks: usize,
+    },
     /// The settings have chosen this number.
     Chosen(usize),
 }

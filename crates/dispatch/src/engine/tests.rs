@@ -7,6 +7,7 @@ mod window;
 mod world;
 
 use self::world::{Fault, Gpu, Shape, World};
+use super::WindowLimit;
 use crate::TenantId;
 
 /// The 27B on an H200 and on two A100s, and the 8B on an H100, with vLLM's default steps.
@@ -15,6 +16,8 @@ const GPUS: [Gpu; 3] =
     [H200, Gpu { step_tokens: 2048, tokens_per_second: 7000.0, ..H200 }, Gpu { tokens_per_second: 40_000.0, ..H200 }];
 const CPU: Gpu = Gpu { step_tokens: 2048, tokens_per_second: 140.0, overhead: 0.08 };
 
+/// The limit of a vLLM that does not tell its ranks.
+const ADAPTIVE: WindowLimit = WindowLimit::Adaptive { slots: 256, ranks: 1 };
 const WINDOW_SECONDS: f64 = 4.0;
 const USUAL: Shape = [1000, 500];
 const SHAPES: [Shape; 3] = [[128, 64], USUAL, [4000, 2000]];

@@ -36,8 +36,8 @@ pub(super) const MIN_QUESTION_TOKENS: u64 = 128;
 /// The *floor* has two of vLLM's smallest default steps, and a question for each GPU of a node.
 const MIN_TOKENS: f64 = 4096.0;
 const FLOOR_QUESTIONS: usize = 8;
-/// Fewer remain until answers show that those are answered in time: one to compute, and one that is ready.
-const MIN_FLOOR_QUESTIONS: usize = 2;
+/// Fewer remain until answers show that those are answered in time. Each rank has one to compute, and one that is ready.
+const MIN_QUESTIONS_PER_RANK: usize = 2;
 const MAX_GROWTH: f64 = 2.0;
 
 /// Number of answers after which places are added. A refusal by llama.cpp wastes all questions that it has begun.
@@ -71,12 +71,15 @@ impl Window {
             && (self.tokens <= MIN_TOKENS || self.is_below_floor(questions - 1, tokens - tokens / questions as u64))
     }
 
+    /// Returns true if a question may join these whatever the limit in tokens. A chosen window has no such limit.
     fn is_below_floor(&self, questions: usize, tokens: u64) -> bool {
-        questions < MIN_FLOOR_QUESTIONS || (questions < FLOOR_QUESTIONS && (tokens as f64) < self.floor_tokens)
+        let WindowLimit::Adaptive { ranks, .. } = self.limit else { return true };
+        questions < MIN_QUESTIONS_PER_RANK * ranks
+            || (questions < FLOOR_QUESTIONS && (tokens as f64) < self.floor_tokens)
     }
 
     fn has_enough_tokens(&self, questions: usize, tokens: u64) -> bool {
-        if self.is_below_floor(questions, tokens) || matches!(self.limit, WindowLimit::Chosen(_)) {
+        if self.is_below_floor(questions, tokens) {
             return false;
         }
         // the next question is taken to be like the others
@@ -130,6 +133,6 @@ impl Window {
 }
 
 fn max_places(limit: WindowLimit) -> usize {
-    let (WindowLimit::Slots(places) | WindowLimit::Chosen(places)) = limit;
+    let (WindowLimit::Adaptive { slots: places, .. } | WindowLimit::Chosen(places)) = limit;
     places
 }

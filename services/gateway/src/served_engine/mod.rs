@@ -20,6 +20,8 @@ use self::patience::{when_room, with_further_attempts, within};
 
 /// Maximum time for the answers for which an engine computes nothing.
 const MAX_CONNECT_TIME: Duration = Duration::from_secs(30);
+/// Maximum time for its metrics. A check passes without them.
+const MAX_METRICS_TIME: Duration = Duration::from_secs(5);
 
 /// The engine of a served model.
 #[derive(Clone)]
@@ -46,6 +48,8 @@ pub struct ServedEngine {
 #[derive(Clone)]
 pub struct PassedCheck {
     pub(crate) engine: Engine,
+    /// Number of its data-parallel ranks, if it tells.
+    pub(crate) data_parallel_size: Option<usize>,
     /// Its latest score for each known answer.
     pub(crate) scores: Vec<f32>,
     /// The duration of the check.
@@ -134,11 +138,13 @@ impl ServedEngine {
 
     pub(crate) async fn check_with(&self, endpoint: &Endpoint, coverage: Coverage) -> Result<PassedCheck, Error> {
         let engine = self.connect(endpoint).await?;
+        let data_parallel_size = timeout(MAX_METRICS_TIME, engine.data_parallel_size()).await.ok().flatten();
+
         let start = Instant::now();
         let scores = self.check_computing(&engine, coverage).await?;
         let time = start.elapsed();
         let spot_time = time.mul_f64(self.known_answers().map_or(0.0, |answers| answers.spot_share(coverage)));
-        Ok(PassedCheck { engine, scores, time, spot_time })
+        Ok(PassedCheck { engine, data_parallel_size, scores, time, spot_time })
     }
 
     /// Returns the scores of the known answers. A judge has none.

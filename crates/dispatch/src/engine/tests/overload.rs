@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::world::{Fault, Gpu, World};
-use super::{CPU, H200, USUAL, group_tokens};
+use super::{ADAPTIVE, CPU, H200, USUAL, group_tokens};
 use crate::engine::overload::Overload;
 use crate::engine::{EngineEvent, WindowLimit};
 use crate::{TenantId, Time};
@@ -129,8 +129,7 @@ fn an_overload_reaches_a_long_timeout_only_while_such_calls_miss_too() {
 #[test]
 fn a_step_that_nearly_fills_its_timeout_loses_nothing_although_single_calls_have_shown_a_low_speed() {
     let shape = [0, 2000];
-    for (limit, groups) in [(WindowLimit::Slots(256), 1), (WindowLimit::Slots(256), 160), (WindowLimit::Chosen(256), 8)]
-    {
+    for (limit, groups) in [(ADAPTIVE, 1), (ADAPTIVE, 160), (WindowLimit::Chosen(256), 8)] {
         let mut world = World::new(&[H200], 8);
         world.handle(EngineEvent::Ready { server: 0, limit, check_time: Duration::from_secs(1) });
         for _ in 0..200 {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use fastrand::Rng;
 
 use super::world::{Fault, Gpu, Shape, World};
-use super::{CPU, GPUS, H200, SHAPES, USUAL, group_tokens};
+use super::{ADAPTIVE, CPU, GPUS, H200, SHAPES, USUAL, group_tokens};
 use crate::engine::target::Timeouts;
 use crate::engine::window::Window;
 use crate::engine::{EngineEvent, WindowLimit};
@@ -86,12 +86,37 @@ fn speed_with(limit: WindowLimit, pods: usize, length: usize, hit_rate: f64) -> 
 fn the_window_keeps_85_percent_of_the_full_speed_also_with_cache_hits() {
     for (pods, length) in [1, 8].into_iter().flat_map(|pods| [1000, 4000, 16_000].map(|length| (pods, length))) {
         for hit_rate in [0.0, 0.3] {
-            let [adaptive, full] = [WindowLimit::Slots(256), WindowLimit::Chosen(256)]
-                .map(|limit| speed_with(limit, pods, length, hit_rate));
+            let [adaptive, full] =
+                [ADAPTIVE, WindowLimit::Chosen(256)].map(|limit| speed_with(limit, pods, length, hit_rate));
             println!("{pods} pods, {length} tokens, {hit_rate} hits: {:.2}", adaptive / full);
             assert!(adaptive >= 0.85 * full);
         }
     }
+}
+
+#[test]
+fn all_ranks_of_a_url_stay_busy_with_slow_questions_and_a_few_cache_hits() {
+    for (ranks, seconds, hit_rate) in [(8, 5.0, 0.1), (8, 5.0, 0.02), (8, 4.0, 0.1), (2, 7.0, 0.1), (16, 5.0, 0.1)] {
+        let mut world = World::new(&[H200], ranks);
+        let limit = WindowLimit::Adaptive { slots: 256, ranks };
+        world.handle(EngineEvent::Ready { server: 0, limit, check_time: Duration::from_secs(1) });
+        let mut random = Rng::with_seed(1);
+        world.fault = Box::new(move |_| (random.f64() < hit_rate).then_some(Fault::CacheHit));
+
+        let length = (seconds * H200.tokens_per_second) as usize;
+        let time = world.time("a", 3 * ranks, [0, length]);
+        let busy = 24.0 * H200.seconds(length as u64) * (1.0 - hit_rate) / time;
+        assert!(busy >= 0.9, "{ranks} ranks, {seconds} s, {hit_rate} hits: {busy:.2}");
+    }
+}
+
+#[test]
+fn refusals_lower_the_window_below_two_questions_for_each_rank() {
+    let places = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 60_000)).unwrap();
+    let mut window = Window::new(WindowLimit::Adaptive { slots: 256, ranks: 8 });
+    assert_eq!(places(&window), 16);
+    (0..100).for_each(|_| window.record_refusal(3, None, Time::default()));
+    assert_eq!(places(&window), 3);
 }
 
 #[test]
@@ -110,7 +135,7 @@ fn the_window_is_at_its_floor_only_while_another_client_has_a_queue() {
 #[test]
 fn places_return_quickly_after_refusals_but_singly_at_a_lasting_limit() {
     let places = |window: &Window| (0..).find(|questions| !window.has_room(*questions, 0)).unwrap();
-    let mut window = Window::new(WindowLimit::Slots(256));
+    let mut window = Window::new(ADAPTIVE);
     (0..100).for_each(|_| window.record_refusal(3, None, Time::default()));
     for _ in 0..3 {
         (0..8).for_each(|_| window.record_answer());
@@ -308,7 +333,7 @@ fn a_timeout_counts_while_calls_have_nearly_the_same_one() {
 fn the_floor_holds_only_the_questions_that_meet_the_timeout_of_an_attempt() {
     let floor = |window: &Window| (1..).find(|count| !window.has_room(*count, *count as u64 * 4000)).unwrap();
     let target = Timeouts::new(Duration::from_secs(12)).target(Time::default());
-    let mut window = Window::new(WindowLimit::Slots(256));
+    let mut window = Window::new(ADAPTIVE);
     // eight questions in one step might all be too late, so that no answer would ever lower the floor
     assert_eq!(floor(&window), 2);
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use protocol::{Outputs, Stamp, Weight};
 
+use super::ADAPTIVE;
 use crate::engine::*;
 use crate::{Item, LaneId, ReplicaId, RequestId, ScoringOutcome, ScoringRequest, TenantId};
 
@@ -115,7 +116,7 @@ impl World {
             if !mem::replace(&mut self.is_up[server], true) {
                 let gpu = self.pods.iter().find(|pod| pod.server == server).unwrap().gpu;
                 let check_time = Duration::from_secs_f64(gpu.seconds(8 * 300));
-                self.report(EngineEvent::Ready { server, limit: WindowLimit::Slots(256), check_time });
+                self.report(EngineEvent::Ready { server, limit: ADAPTIVE, check_time });
             }
         }
     }

@@ -77,7 +77,9 @@ impl EngineRunner {
     }
 
     fn enter_service(&mut self, server: usize, passed: PassedCheck) {
-        let limit = self.settings.window.map_or(WindowLimit::Slots(passed.engine.slots()), WindowLimit::Chosen);
+        let adaptive =
+            WindowLimit::Adaptive { slots: passed.engine.slots(), ranks: passed.data_parallel_size.unwrap_or(1) };
+        let limit = self.settings.window.map_or(adaptive, WindowLimit::Chosen);
         let check_time = passed.time;
         self.set_health(server, Ok(passed));
         self.handle_event(EngineEvent::Ready { server, limit, check_time });

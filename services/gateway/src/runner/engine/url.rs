@@ -57,7 +57,11 @@ impl Url {
 
     pub(super) fn set_health(&mut self, health: Result<PassedCheck, Error>) {
         match (&health, &self.health) {
-            (Ok(_), _) => tracing::info!(url = self.address, "the engine is ready"),
+            (Ok(passed), _) => tracing::info!(
+                url = self.address,
+                data_parallel_size = passed.data_parallel_size,
+                "the engine is ready"
+            ),
             (Err(error), Some(Err(known))) if error.word() == known.word() => {}
             (Err(error), _) => tracing::warn!(url = self.address, "out of service: the engine {error}"),
         }

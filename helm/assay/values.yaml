@@ -123,8 +123,8 @@ gateway:
   preStopSeconds: 5
   # Seconds from SIGTERM to SIGKILL. Must be more than the sum of preStopSeconds, limits.lame_duck and limits.drain.
   terminationGracePeriodSeconds: 60
-  # Permit a LoadBalancer, a NodePort, an Ingress or a route without API keys and without `tls.clients`. Set it only if
-  # your own proxy checks the clients.
+  # Permit an Ingress or a route without API keys, and a LoadBalancer or a NodePort without API keys or `tls.clients`.
+  # Set it only if your own proxy checks the clients.
   allowOpen: false
   service:
     # ClusterIP, NodePort or LoadBalancer.

@@ -268,7 +268,13 @@ def test_values_that_need_a_missing_feature_gate_are_refused(values, first, gate
     {"gateway.grpcRoute.parentRefs": PARENT},
 ])
 def test_gateways_are_published_only_if_they_check_their_clients(published: dict[str, object]) -> None:
+    certificates = [
+        {"gateway.config": '[tls]\nclient_ca = "/etc/assay/own/ca.crt"'},
+        {"gateway.tls.secret": "t", "gateway.tls.clients": True},
+    ]
+    ends_tls = "gateway.service.type" not in published
     for still_open in (
+        *(certificates if ends_tls else []),
         {},
         {"gateway.tls.secret": "t"},
         {"gateway.config": '[keys]\n# registry = true\n# file = "k"\naudit = "/tmp/audit.jsonl"'},
@@ -279,9 +285,8 @@ def test_gateways_are_published_only_if_they_check_their_clients(published: dict
     for closed in (
         {"gateway.config": '[keys]\nfile = "/etc/assay/keys/keys.toml"'},
         {"gateway.config": "keys.registry = true"},
-        {"gateway.config": '[tls]\nclient_ca = "/etc/assay/own/ca.crt"'},
         {"gateway.args": ["--keys", "/etc/assay/keys/keys.toml"]},
-        {"gateway.tls.secret": "t", "gateway.tls.clients": True},
+        *([] if ends_tls else certificates),
     ):
         render(merged(LEAST, nested({**published, **closed})))
 

@@ -151,13 +151,16 @@ The policies and the engines' models that the chart mounts for gateways, as a JS
 {{- define "assay.gateway.checkClosed" -}}
 {{- $gateway := .Values.gateway }}
 {{- $hasRoute := or $gateway.ingress.host $gateway.httpRoute.parentRefs $gateway.grpcRoute.parentRefs }}
-{{- $checksClients := and $gateway.tls.clients (include "assay.gateway.tls" .) }}
-{{- if and (or $hasRoute (ne $gateway.service.type "ClusterIP")) (not $checksClients) (not $gateway.allowOpen) }}
+{{- if and (or $hasRoute (ne $gateway.service.type "ClusterIP")) (not $gateway.allowOpen) }}
 {{- $config := fromJson (include "assay.fromToml" (dict "root" . "place" "gateway.config" "text" $gateway.config)) }}
 {{- /* an older Helm reads no booleans of TOML */}}
 {{- $hasRegistry := regexMatch `(?m)^[^#\n]*\bregistry[ \t]*=[ \t]*true` $gateway.config }}
 {{- $hasFlag := regexMatch `(^| )--keys[ =]` (join " " $gateway.args) }}
-{{- if not (or (dig "keys" "file" "" $config) (dig "tls" "client_ca" "" $config) $hasRegistry $hasFlag) }}
+{{- $hasKeys := or (dig "keys" "file" "" $config) $hasRegistry $hasFlag }}
+{{- $checksCertificates := or (and $gateway.tls.clients (include "assay.gateway.tls" .)) (dig "tls" "client_ca" "" $config) }}
+{{- if and $hasRoute (not $hasKeys) }}
+{{- fail "the gateways would be reachable from outside without API keys, and behind an Ingress or a route they see only the proxy's certificate: set [keys] in gateway.config, or gateway.allowOpen if your own proxy checks the clients" }}
+{{- else if not (or $hasKeys $checksCertificates) }}
 {{- fail "the gateways would be reachable from outside without API keys: set [keys] in gateway.config, or gateway.tls.clients, or gateway.allowOpen if your own proxy checks the clients" }}
 {{- end }}
 {{- end }}

@@ -14,8 +14,8 @@ pub(crate) type ServedRewards = BTreeMap<String, ServedGenerations>;
 
 impl ServedGenerations {
     /// Returns true if a promotion has replaced the weights with which a reward or its check has scored.
-    pub(super) fn replaces(&self, check: &str, of_reward: Option<u64>, of_check: u64) -> bool {
-        self.reward.zip(of_reward).is_some_and(|(served, of_reward)| served != of_reward)
+    pub(super) fn replaces(&self, check: &str, of_reward: u64, of_check: u64) -> bool {
+        self.reward.is_some_and(|served| served != of_reward)
             || self.checks.get(check).is_some_and(|served| *served != of_check)
     }
 }

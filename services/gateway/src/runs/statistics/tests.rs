@@ -335,6 +335,30 @@ async fn a_promotion_of_the_reward_or_of_the_check_raises_no_alarm() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_run_that_ends_with_a_pinned_key_keeps_its_warning_after_a_promotion() {
+    for (pinned_steps, warnings) in [(60, 1), (10, 0)] {
+        let [statistics, reader] = [(); 2].map(|()| ScoreStatistics::default());
+        for step in 0..60 {
+            advance(Duration::from_secs(60)).await;
+            let reward = f32::from(step >= 30);
+            let key_pin = (step < pinned_steps).then(|| UsedPin { key: "trainer".to_owned(), generations: vec![1] });
+            let mut check = CheckSums::new("right", 1);
+            let group = check.count(&[(reward, Some(1.0 - reward)); 8], String::new);
+            check.add_group(&group);
+            let scores = call(1, &[response(1, 1, reward); 8]);
+            record(&statistics, "lab", CallScores { key_pin, checks: vec![check], ..scores });
+        }
+        share(&statistics, &reader);
+        advance(2 * MAX_RUN_PAUSE).await;
+
+        let served = ServedGenerations { reward: Some(2), checks: [("right".to_owned(), 2)].into() };
+        for gateway in [&statistics, &reader] {
+            assert_eq!(gateway.status(&run("lab"), Some(&served)).warnings.len(), warnings, "{pinned_steps}");
+        }
+    }
+}
+
 /// Sends a step of single responses, each to any gateway. In a hacked step, the reward pays for failing the check.
 fn send_singles(gateways: &[ScoreStatistics], step: u32, is_hacked: bool) {
     for (prompt, index) in (16 * step..16 * (step + 1)).flat_map(|prompt| (0..8).map(move |index| (prompt, index))) {

@@ -41,7 +41,7 @@ pub(super) struct RunView {
     started_at: f64,
     pub(super) updated_at: f64,
     is_idle: bool,
-    /// True if a pinned key has lately had scores. A promotion does not replace its weights.
+    /// True if a pinned key has had scores in the run's last minutes. A promotion does not replace its weights.
     has_pinned_key: bool,
     gateways: BTreeSet<String>,
     unreachable: BTreeSet<String>,
@@ -86,13 +86,14 @@ impl RunView {
             periods.fold(PeriodScores::default(), PeriodScores::merge)
         });
 
+        let callers = || scoring().flat_map(|totals| &totals.callers);
+        let scored_at = callers().map(|caller| caller.scored_at).fold(f64::MIN, f64::max);
+
         Some(Self {
             started_at: shares.first()?.totals.started_at,
             updated_at,
             is_idle: now - updated_at >= RUN_IDLE_TIMEOUT.as_secs_f64(),
-            has_pinned_key: scoring()
-                .flat_map(|totals| &totals.callers)
-                .any(|it| it.pin.is_some() && it.is_recent(now)),
+            has_pinned_key: callers().any(|caller| caller.pin.is_some() && caller.is_recent(scored_at)),
             curve: RunCurve::interleave(shares.iter().flat_map(|share| share.points.clone()).collect()),
             generations,
             generation: generation.unwrap_or_default(),
@@ -168,11 +169,11 @@ impl RunView {
             let has_too_few_groups = !slope.suffices_for_two();
 
             // people stop a hacked run, so no later scores show the promotion of its repair
-            let of_reward = if self.has_pinned_key { None } else { Some(self.generation) };
-            let is_replaced = points
-                .last()
-                .zip(served)
-                .is_some_and(|((_, sums), served)| served.replaces(&name, of_reward, sums.generation));
+            let is_replaced = !self.has_pinned_key
+                && points
+                    .last()
+                    .zip(served)
+                    .is_some_and(|((_, sums), served)| served.replaces(&name, self.generation, sums.generation));
             let mut divergence = None;
             let mut falling_since = None;
             match find_fall(&points) {

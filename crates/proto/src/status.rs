@@ -22,7 +22,8 @@ impl Usage {
     /// Names its tenant and its run for people, as in `tenant lab, run ppo`.
     pub fn describe_owner(&self) -> String {
         match self.run_name.as_str() {
-            "" => format!("tenant {}", self.tenant),
+            "" if self.run_pin.is_empty() => format!("tenant {}", self.tenant),
+            "" => format!("tenant {}, pinned to {}", self.tenant, self.run_pin),
             name => format!("tenant {}, run {name}", self.tenant),
         }
     }

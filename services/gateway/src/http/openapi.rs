@@ -104,6 +104,7 @@ impl Description {
             model_parameter(),
             parameter("query", "tenant", "string", "Tenant of the run; by default that of the caller."),
             parameter("query", "run", "string", "Name of the run; by default the run without a name."),
+            parameter("query", "pin", "string", "The `run_pin` of the run in the status; by default any."),
         ];
         let summary = "Returns the state of models, replicas and tenants.";
         self.get::<GetStatusResponse>("/api/status", "getStatus", summary, &[]);

@@ -116,12 +116,13 @@ fn search(statistics: &ScoreStatistics, run: &RunId, input: SearchInput, last: O
     };
 
     let status = statistics.status(run, input.served.as_ref());
+    let pin = (!run.pin.is_empty()).then_some(&run.pin);
     for warning in Warning::begun(&earlier.warning_details, &status.warning_details) {
         // these are for the caller, and `assay score` reports them itself
         if matches!(warning.kind(), WarningKind::OutsideRange | WarningKind::BelowFallback) {
-            tracing::info!(tenant = run.tenant, run = run.name(), "{}", warning.message);
+            tracing::info!(tenant = run.tenant, run = run.name(), pin, "{}", warning.message);
         } else {
-            tracing::warn!(tenant = run.tenant, run = run.name(), "{}", warning.message);
+            tracing::warn!(tenant = run.tenant, run = run.name(), pin, "{}", warning.message);
         }
     }
     Search { time: Instant::now(), input, status }

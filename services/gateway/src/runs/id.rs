@@ -1,10 +1,10 @@
-//! The identity of a run: a tenant, a reward, and a name that the caller may choose.
+//! The identity of a run: a tenant, a reward, and a name that the caller may choose, or else the pin of its key.
 
 use proto::v1;
 use serde::{Deserialize, Serialize};
 
 use crate::metrics::Owner;
-use crate::tenants::OTHER_TENANTS;
+use crate::tenants::{KeyPolicy, OTHER_TENANTS};
 
 /// A run. The registry stores it under the names of these fields.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize, Serialize)]
@@ -13,6 +13,9 @@ pub(crate) struct RunId {
     pub(crate) model: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<RunName>,
+    /// The pin of the callers' keys, such as `generation 1`. Empty without one, and in a run with a name.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) pin: String,
 }
 
 /// The name of a run: one line of limited length. It is any text, so whatever shows it must escape it.
@@ -28,19 +31,21 @@ const OTHER_RUNS: &str = "(other)";
 // === impl RunId ===
 
 impl RunId {
-    pub(crate) fn new(owner: Owner, name: Option<RunName>) -> Self {
-        Self { tenant: owner.tenant, model: owner.model, name }
+    pub(crate) fn new(owner: Owner, name: Option<RunName>, key: Option<&KeyPolicy>) -> Self {
+        let pin = if name.is_none() { key.map(describe_pin).unwrap_or_default() } else { String::new() };
+        Self { tenant: owner.tenant, model: owner.model, name, pin }
     }
 
     /// Returns the run whose statistics belong into a row of the status.
     pub(super) fn of_row(row: &v1::Usage) -> Self {
-        Self { tenant: row.tenant.clone(), model: row.model.clone(), name: RunName::new(&row.run_name) }
+        let name = RunName::new(&row.run_name);
+        Self { tenant: row.tenant.clone(), model: row.model.clone(), name, pin: row.run_pin.clone() }
     }
 
     /// Returns its row in the status, without any figures.
     pub(super) fn into_row(self) -> v1::Usage {
         let run_name = self.name.map(|name| name.0).unwrap_or_default();
-        v1::Usage { tenant: self.tenant, model: self.model, run_name, ..v1::Usage::default() }
+        v1::Usage { tenant: self.tenant, model: self.model, run_name, run_pin: self.pin, ..v1::Usage::default() }
     }
 
     pub(crate) fn name(&self) -> Option<&str> {
@@ -56,6 +61,16 @@ impl RunId {
     pub(super) fn mixes_tenants(&self) -> bool {
         self.tenant == OTHER_TENANTS && self.name.is_none()
     }
+}
+
+/// Returns the pin of a key as text. The registry stores it, so other words would start other runs.
+fn describe_pin(key: &KeyPolicy) -> String {
+    let terms = [
+        key.generation.map(|generation| format!("generation {generation}")),
+        key.fingerprint.as_ref().map(|fingerprint| format!("fingerprint {:.12}", fingerprint.to_string())),
+        key.reward_digest.as_ref().map(|digest| format!("digest {}", digest.as_str())),
+    ];
+    Vec::from_iter(terms.into_iter().flatten()).join(", ")
 }
 
 // === impl RunName ===

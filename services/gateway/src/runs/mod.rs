@@ -1,5 +1,5 @@
-//! Watches runs. A run is the scores that one tenant gets from one reward, under one name or without any. Nothing here
-//! affects a score or a charge.
+//! Watches runs. A run is the scores that one tenant gets from one reward, under one name, or else with one pin or
+//! without any. Nothing here affects a score or a charge.
 //!
 //! | module | job |
 //! |---|---|
@@ -21,7 +21,8 @@ mod samples;
 mod sharing;
 mod statistics;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::mem;
 use std::sync::Arc;
 
 use discovery::Registry;
@@ -43,7 +44,7 @@ pub(crate) use self::statistics::{
     ServedRewards, SingleResponse, UsedPin, VerdictSummary,
 };
 use crate::metrics::Owner;
-use crate::tenants::{Accounts, OTHER_TENANTS};
+use crate::tenants::{Accounts, KeyPolicy, OTHER_TENANTS};
 
 /// The statistics and the samples of all runs.
 pub(crate) struct RunWatch {
@@ -60,8 +61,9 @@ pub(crate) struct RunWatch {
 
 /// The entries of runs in the status.
 pub(crate) struct RunRows {
-    /// The usage of each tenant and model, with the statistics of its calls that name no run.
+    /// The usage of each tenant and model, with the statistics of its first run without a name.
     pub(crate) usage: Vec<v1::Usage>,
+    /// All other runs.
     pub(crate) named: Vec<v1::Usage>,
 }
 
@@ -108,11 +110,11 @@ impl RunWatch {
     }
 
     /// Returns the run to which a tenant's call belongs.
-    pub(crate) fn run(&self, tenant: &TenantId, model: &str, name: Option<&RunName>) -> RunId {
+    pub(crate) fn run(&self, tenant: &TenantId, model: &str, name: Option<&RunName>, key: Option<&KeyPolicy>) -> RunId {
         let owner = self.owner(tenant, model);
         let has_place = owner.tenant == tenant.as_str();
         let name = if has_place { name.map(|name| self.admit_name(&owner.tenant, name)) } else { None };
-        RunId::new(owner, name)
+        RunId::new(owner, name, key)
     }
 
     /// Returns the name under which a tenant's run is kept.
@@ -148,14 +150,22 @@ impl RunWatch {
     /// Returns the usage and the statistics of the tenants that are visible.
     pub(crate) fn rows(&self, is_visible: impl Fn(&str) -> bool, served: &ServedRewards) -> RunRows {
         let runs = self.statistics.all_runs().into_iter().filter(|run| is_visible(&run.tenant));
-        let (mut named, unnamed): (Vec<_>, Vec<_>) =
-            runs.map(RunId::into_row).partition(|row| !row.run_name.is_empty());
+        let mut owners = HashSet::new();
+        let (unnamed, mut named): (Vec<_>, Vec<_>) = runs
+            .map(RunId::into_row)
+            .partition(|row| row.run_name.is_empty() && owners.insert((row.tenant.clone(), row.model.clone())));
 
         let mut usage = self.accounts.usage(&is_visible);
         // a run has no usage here if other gateways have answered it, or if the models of its parts are charged
         usage.extend(unnamed);
         usage.sort_by(|a, b| (&a.tenant, &a.model).cmp(&(&b.tenant, &b.model)));
-        usage.dedup_by(|a, b| a.tenant == b.tenant && a.model == b.model);
+        usage.dedup_by(|run, counts| {
+            let is_same = run.tenant == counts.tenant && run.model == counts.model;
+            if is_same {
+                counts.run_pin = mem::take(&mut run.run_pin);
+            }
+            is_same
+        });
 
         self.statistics.fill_in(&mut usage, served);
         self.statistics.fill_in(&mut named, served);

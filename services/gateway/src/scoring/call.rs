@@ -125,7 +125,8 @@ impl ScoringService {
         let discarded = substitute(options, &prepared, &mut raw);
 
         // statistics and metrics get the raw scores
-        let run = self.runs.run(&caller.tenant, &reward.name, options.run.as_ref().or(caller.run.as_ref()));
+        let key = caller.key.as_ref().map(|authenticated| &authenticated.key.policy);
+        let run = self.runs.run(&caller.tenant, &reward.name, options.run.as_ref().or(caller.run.as_ref()), key);
         let call = AnsweredCall { runs: &self.runs, run: &run, caller, options, inputs: &inputs, raw: &raw };
         call.record(&owner, self.check_queues.get(&reward.name));
         let RawAnswers { mut answers, weights, times, .. } = raw;

@@ -146,3 +146,43 @@ async fn two_tenants_without_settings_are_two_runs() {
     let [first, second] = &parse_rows(&download)[..] else { panic!("{download}") };
     assert_eq!(first["sample"]["group"], second["sample"]["group"]);
 }
+
+#[tokio::test]
+async fn unnamed_calls_form_one_run_for_each_pin() {
+    let terms = [("lab", ""), ("first", "generation = 3"), ("second", "generation = 3")];
+    let (options, keys, folder) = options_with_keys(&terms);
+    let path = folder.path().join("keys.toml");
+    let file = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, file.replace("\"first\"", "\"lab\"").replace("\"second\"", "\"lab\"")).unwrap();
+    let (cluster, _fakes) = TestCluster::with(keeping(options), &["a"]).await;
+    let call = async |key: usize, path: &str, body: Option<Value>| {
+        let bearer = format!("Bearer {}", keys[key]);
+        let headers = [JSON, ("authorization", bearer.as_str())];
+        send(cluster.router.clone(), path, &headers, body.map(|body| body.to_string())).await
+    };
+    let score = async |key: usize, run: &str| {
+        let body = json!({ "items": [{ "prompt": "p", "responses": ["a", "b"] }], "options": { "run": run } });
+        assert_eq!(call(key, SCORE_PATH, Some(body)).await.status, 200);
+    };
+    let describe = |rows: &[v1::Usage]| {
+        Vec::from_iter(rows.iter().map(|row| format!("{}: {}", row.describe_owner(), row.generations[0].scores)))
+    };
+
+    // a tenant's only run stays beside its counts
+    score(1, "").await;
+    score(2, "").await;
+    let status = cluster.observer.status().await;
+    assert_eq!(describe(&status.usage), ["tenant lab, pinned to generation 3: 4"]);
+    assert!(status.usage[0].tokens > 0 && status.named_runs.is_empty());
+    assert_eq!(call(1, "/api/run", None).await.json()["points"].as_array().unwrap().len(), 2);
+
+    for (key, run) in [(0, ""), (0, "ppo"), (1, "ppo")] {
+        score(key, run).await;
+    }
+    let status = cluster.observer.status().await;
+    assert_eq!(describe(&status.usage), ["tenant lab: 2"]);
+    assert_eq!(describe(&status.named_runs), ["tenant lab, pinned to generation 3: 4", "tenant lab, run ppo: 4"]);
+    for (query, groups) in [("", 3), ("?pin=", 1), ("?pin=generation+3", 2)] {
+        assert_eq!(call(0, &format!("{SAMPLES_PATH}{query}"), None).await.text.lines().count(), groups, "{query}");
+    }
+}

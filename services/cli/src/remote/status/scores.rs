@@ -83,6 +83,9 @@ fn scores_table(usage: &Usage) -> Option<Table> {
     if !usage.run_name.is_empty() {
         let _ = write!(owner, "\nIN RUN {}", visible(&usage.run_name));
     }
+    if !usage.run_pin.is_empty() {
+        let _ = write!(owner, "\nPINNED TO {}", visible(&usage.run_pin));
+    }
     let header: Vec<_> = iter::once(&owner).chain(&titles).map(String::as_str).collect();
     let mut table = table(&header, &[1, 2, 3]);
     // the owner's line breaks are meant, and `table` has escaped them

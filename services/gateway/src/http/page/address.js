@@ -2,7 +2,7 @@
 // no server and no log sees it.
 
 const VIEWS = ["runs", "cluster", "score"];
-const RUN_FIELDS = ["model", "tenant", "run"];
+const RUN_FIELDS = ["model", "tenant", "run", "pin"];
 const MAX_SMOOTHING = 95;
 
 const linkParameters = () => new URLSearchParams(location.hash.slice(1));
@@ -12,11 +12,11 @@ const givenFields = (run) => RUN_FIELDS.filter((field) => run[field] !== undefin
 // Returns the view, the smoothing in percent, and the runs. The first run is the chosen one, and is compared with the others.
 function readAddress() {
   const link = linkParameters();
-  const [models, tenants, names] = link.has("response") ? [[], [], []] : RUN_FIELDS.map((field) => link.getAll(field));
-  const length = Math.max(models.length, tenants.length, names.length);
+  const length = link.has("response") ? 0 : largest(RUN_FIELDS.map((field) => link.getAll(field).length));
+  const readRun = (_, index) => Object.fromEntries(RUN_FIELDS.map((field) => [field, link.getAll(field)[index]]));
   return {
     view: link.has("response") ? "score" : (VIEWS.find((it) => it === link.get("view")) ?? "runs"),
-    runs: Array.from({ length }, (_, index) => ({ model: models[index], tenant: tenants[index], run: names[index] })),
+    runs: Array.from({ length }, readRun),
     smoothing: Math.min(MAX_SMOOTHING, Math.max(0, Number(link.get("smooth")) || 0)),
   };
 }

@@ -8,7 +8,7 @@ const signed = (headers = {}) => {
 };
 
 function get(path, parameters = {}, timeout = STATUS_TIMEOUT_MS) {
-  const address = path + "?" + new URLSearchParams(parameters);
+  const address = path + "?" + new URLSearchParams(Object.entries(parameters).filter((it) => it[1] !== undefined));
   return fetch(address, { cache: "no-store", headers: signed(), signal: AbortSignal.timeout(timeout) });
 }
 

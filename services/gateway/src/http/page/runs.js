@@ -10,8 +10,8 @@ let reports = new Map(); // the curves of the shown runs by their key, each with
 let drawnRuns = ""; // drawing them again would close their tooltips
 let isPressed = false; // drawing now would swallow the click
 
-const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name });
-const keyOf = (id) => JSON.stringify([id.model, id.tenant, id.run]);
+const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name, pin: row.run_pin });
+const keyOf = (id) => JSON.stringify([id.model, id.tenant, id.run, id.pin]);
 const rowOf = (id) => runs.find((row) => givenFields(id).every((field) => idOf(row)[field] === id[field]));
 const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
 
@@ -21,8 +21,8 @@ function labeller(rows) {
   const [hasModel, hasTenant, hasName] = ["model", "tenant", "run_name"].map(differs);
   return (row) => {
     const owner = [hasModel && "reward " + row.model, hasTenant && "tenant " + row.tenant].filter(Boolean);
-    const name = hasName && (row.run_name || (owner.length ? "" : "(no name)"));
-    return [name, ...owner].filter(Boolean).join(", ");
+    const pin = row.run_pin && "pinned to " + row.run_pin;
+    return [hasName && row.run_name, ...owner, pin].filter(Boolean).join(", ") || "(no name)";
   };
 }
 
@@ -199,6 +199,7 @@ function drawRunState(row) {
 
 function drawUnknownRun(id) {
   const name = givenFields(id)
+    .filter((field) => field !== "pin" || id.pin)
     .map((field) => `${field} \u201c${id[field]}\u201d`)
     .join(", ");
   return make("p", "wait", `The gateway has no run that this key may see with ${name}.`);

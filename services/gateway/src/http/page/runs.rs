@@ -18,13 +18,14 @@ use crate::problem::Problem;
 use crate::runs::{RunFigures, RunId, RunName, SampleCounts};
 use crate::tenants::Account;
 
-/// The parameters of the address. The defaults are the only model, the caller's tenant, and its run without a name.
+/// The parameters of the address. The defaults are the only model, the caller's tenant, and its runs without a name.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RunQuery {
     model: String,
     tenant: Option<String>,
     run: String,
+    pin: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -43,7 +44,9 @@ pub(super) async fn figures(
 ) -> Result<Response, PageError> {
     let runs = &state.scoring.runs;
     let account = runs.accounts.identify(&headers)?;
-    let run = find_run(&state, &account, &uri)?;
+    let query = RunQuery::parse(&uri)?;
+    let named = query.find_run(&state, &account)?;
+    let run = query.select_pins(&state, &named).into_iter().next().unwrap_or(named);
     if !account.may_see(&run.tenant) {
         return Err(Problem::new(ProblemCode::Forbidden, "this key sees only the runs of its own tenant").into());
     }
@@ -66,30 +69,48 @@ pub(super) async fn samples(
 ) -> Result<Response, PageError> {
     let runs = &state.scoring.runs;
     let account = runs.accounts.identify(&headers)?;
-    let run = find_run(&state, &account, &uri)?;
+    let query = RunQuery::parse(&uri)?;
+    let run = query.find_run(&state, &account)?;
     account.check_reads_text(&run.tenant, &run.model)?;
     let Some(samples) = runs.samples.clone() else {
         return Err(Problem::bad_request("", "this gateway keeps no text: start it with --keep-samples").into());
     };
 
     // a slow reader holds one group at a time
-    let lines = samples.ids(&run).into_iter().flat_map(move |id| samples.lines(&run, id));
+    let lines = query.select_pins(&state, &run).into_iter().flat_map(move |run| {
+        let samples = samples.clone();
+        samples.ids(&run).into_iter().flat_map(move |id| samples.lines(&run, id))
+    });
     let body = Body::from_stream(tokio_stream::iter(lines.map(Ok::<_, Infallible>)));
     let headers = [(CONTENT_TYPE, "application/jsonl"), (CONTENT_DISPOSITION, "attachment; filename=samples.jsonl")];
     Ok((headers, body).into_response())
 }
 
-fn find_run(state: &GatewayState, account: &Account, uri: &Uri) -> Result<RunId, Problem> {
-    let Query(RunQuery { model, tenant, run }) =
-        Query::try_from_uri(uri).map_err(|error| Problem::bad_request("address", error.body_text()))?;
-    let tenant = tenant.unwrap_or_else(|| account.tenant.as_str().to_owned());
-    let named = RunId { tenant, model, name: RunName::new(&run) };
-    match state.scoring.reward(&named.model) {
-        Ok(model) => Ok(RunId { model: model.name.clone(), ..named }),
-        // only other gateways serve it, or none any more
-        Err(_) if account.may_see(&named.tenant) && state.scoring.runs.statistics.all_runs().contains(&named) => {
-            Ok(named)
+impl RunQuery {
+    fn parse(uri: &Uri) -> Result<Self, Problem> {
+        Ok(Query::try_from_uri(uri).map_err(|error| Problem::bad_request("address", error.body_text()))?.0)
+    }
+
+    fn find_run(&self, state: &GatewayState, account: &Account) -> Result<RunId, Problem> {
+        let named = RunId {
+            tenant: self.tenant.clone().unwrap_or_else(|| account.tenant.as_str().to_owned()),
+            model: self.model.clone(),
+            name: RunName::new(&self.run),
+            pin: self.pin.clone().unwrap_or_default(),
+        };
+        match state.scoring.reward(&named.model) {
+            Ok(model) => Ok(RunId { model: model.name.clone(), ..named }),
+            // only other gateways serve it, or none any more
+            Err(_) if account.may_see(&named.tenant) && !self.select_pins(state, &named).is_empty() => Ok(named),
+            Err(problem) => Err(problem),
         }
-        Err(problem) => Err(problem),
+    }
+
+    /// Returns the known runs that differ from this one at most in their pin, unless the address names the pin.
+    fn select_pins(&self, state: &GatewayState, run: &RunId) -> Vec<RunId> {
+        let mut runs = state.scoring.runs.statistics.all_runs();
+        runs.retain(|other| other.tenant == run.tenant && other.model == run.model && other.name == run.name);
+        runs.retain(|other| self.pin.as_ref().is_none_or(|pin| *pin == other.pin));
+        runs
     }
 }

@@ -39,7 +39,7 @@ async fn each_tenant_has_its_own_places_for_names_and_gets_idle_ones_back() {
     let stop = CancellationToken::new();
     let accounts = Accounts::start(&KeyOptions::default(), Tenants::default(), &Registry::memory(), &stop).unwrap();
     let runs = RunWatch::new(accounts.into(), SampleOptions::default());
-    let call = |tenant: &str, name: &str| runs.run(&TenantId::new(tenant), "m", RunName::new(name).as_ref());
+    let call = |tenant: &str, name: &str| runs.run(&TenantId::new(tenant), "m", RunName::new(name).as_ref(), None);
 
     for name in (0..MAX_RUN_NAMES).map(|number| number.to_string()) {
         assert_eq!(call("busy", &name).name(), Some(&*name));

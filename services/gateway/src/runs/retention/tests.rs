@@ -6,7 +6,7 @@ use crate::runs::id::{RunId, RunName};
 const DAY: f64 = 24.0 * 3600.0;
 
 fn run_of(tenant: &str) -> RunId {
-    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None }
+    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None, pin: String::new() }
 }
 
 fn share<'a>(id: &'a str, run: &'a RunId, [first_day, last_day]: [f64; 2]) -> ShareAge<'a> {

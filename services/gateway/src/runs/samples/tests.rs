@@ -7,7 +7,7 @@ use super::*;
 const GROUP: GroupOffer = GroupOffer { join_key: None, has_unscored: false, bytes: 0 };
 
 fn run(tenant: &str) -> RunId {
-    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None }
+    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None, pin: String::new() }
 }
 
 fn texts(store: &SampleStore, run: &RunId) -> Vec<String> {

@@ -7,7 +7,7 @@ use crate::runs::retention::{MAX_IDLE_SECONDS, MAX_SHARES};
 use crate::runs::statistics::{CallScores, NamedMeans, VerdictSummary};
 
 fn record(statistics: &ScoreStatistics, tenant: usize, parts: NamedMeans) -> RunId {
-    let run = RunId { model: "m".to_owned(), tenant: tenant.to_string(), name: None };
+    let run = RunId { model: "m".to_owned(), tenant: tenant.to_string(), name: None, pin: String::new() };
     let call = CallScores {
         bounds: crate::runs::BoundSums::default(),
         part_values: crate::runs::NamedMeans::default(),
@@ -112,7 +112,8 @@ async fn writes_are_limited_and_the_oldest_runs_make_room() {
 
     share(&gateways[3], &registry, sleep(3 * ROUND_INTERVAL)).await;
     assert_eq!(count_entries(&registry).await, 2 * MAX_SHARES);
-    assert!(gateways[3].all_runs().is_superset(&gateways[2].local_runs().into_iter().map(|local| local.run).collect()));
+    let known = gateways[3].all_runs();
+    assert!(gateways[2].local_runs().iter().all(|local| known.contains(&local.run)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -42,7 +42,7 @@ mod verdicts;
 mod view;
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 use std::{io, mem};
 
 use dispatch::TenantId;
@@ -71,6 +71,7 @@ pub(crate) use self::verdicts::VerdictSummary;
 pub(crate) use self::view::RunFigures;
 use self::view::{RunShare, RunView};
 use super::id::RunId;
+use super::names::RUN_IDLE_TIMEOUT;
 use crate::metrics::Owner;
 
 /// The statistics of all tenants and models.
@@ -266,11 +267,22 @@ impl ScoreStatistics {
         self.view(run).map(|view| view.status(run, served)).unwrap_or_default()
     }
 
-    /// Returns the runs of all gateways.
-    pub(crate) fn all_runs(&self) -> BTreeSet<RunId> {
-        let mut runs: BTreeSet<_> = self.histories.lock().keys().cloned().collect();
-        runs.extend(self.peers().shares.values().map(|share| share.head.run.clone()));
-        runs
+    /// Returns the runs of all gateways, in order. Of those that differ only in their pin, an active one without a pin
+    /// comes first, and then the one that was active last.
+    pub(crate) fn all_runs(&self) -> Vec<RunId> {
+        let now = self.now();
+        let mut shares = Vec::new();
+        let mut add = |run: &RunId, totals: &RunTotals| {
+            let idle = Duration::try_from_secs_f64(now - totals.updated_at).unwrap_or_default();
+            let is_preferred = run.pin.is_empty() && idle < RUN_IDLE_TIMEOUT;
+            shares.push((RunId { pin: String::new(), ..run.clone() }, !is_preferred, idle, run.clone()));
+        };
+        self.histories.lock().iter().for_each(|(run, history)| add(run, &history.totals));
+        self.peers().shares.values().for_each(|share| add(&share.head.run, &share.head.totals));
+        shares.sort();
+
+        let mut seen = BTreeSet::new();
+        shares.into_iter().map(|(.., run)| run).filter(|run| seen.insert(run.clone())).collect()
     }
 
     /// Returns the runs that have had scores at any gateway in the last ten minutes, once for each pin of their keys.

@@ -1,7 +1,6 @@
 //! Tests of groups, repeats, generations and curves, and of their limits.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::time::Duration;
 
 use flate2::read::GzDecoder;
 use judge::Verdict;
@@ -14,7 +13,6 @@ use super::repeats::MAX_HASHES;
 use super::totals::{MAX_GENERATIONS, RECENT_PERIOD};
 use super::*;
 use crate::runs::RunName;
-use crate::runs::names::RUN_IDLE_TIMEOUT;
 
 /// Returns a response to a prompt that has 1,000 tokens for each of its number.
 fn response(prompt: u32, length: u32, score: f32) -> ScoredResponse {
@@ -50,7 +48,7 @@ fn record_in(statistics: &ScoreStatistics, run: &RunId, call: CallScores) {
 }
 
 fn run(tenant: &str) -> RunId {
-    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None }
+    RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None, pin: String::new() }
 }
 
 /// Passes a gateway's share of the run on, as the registry does, and returns it.
@@ -437,6 +435,22 @@ fn runs_of_one_tenant_have_their_own_repeats_and_stored_shares() {
 
     let spreads = runs.map(|run| reader.status(&run, None).spread.unwrap());
     assert_eq!(spreads.map(|spread| (spread.mean, spread.repeated)), [1.0, 2.0, 3.0].map(|mean| (mean, Some(0.0))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pinned_run_is_shared_and_comes_first_once_the_unpinned_one_is_idle() {
+    let [statistics, reader] = [(); 2].map(|()| ScoreStatistics::default());
+    let runs = ["", "generation 1", "generation 2"].map(|pin| RunId { pin: pin.to_owned(), ..run("lab") });
+    for run in &runs {
+        advance(Duration::from_secs(1)).await;
+        record_in(&statistics, run, call(1, &[response(1, 1, 0.0)]));
+        let encoded = statistics.encode(run, false).unwrap();
+        reader.peers().shares.insert(encoded.id, StoredShare::decode(&encoded.head, &encoded.sealed).unwrap());
+    }
+
+    assert_eq!(reader.all_runs(), [0, 2, 1].map(|index| runs[index].clone()));
+    advance(RUN_IDLE_TIMEOUT).await;
+    assert_eq!(reader.all_runs(), [2, 1, 0].map(|index| runs[index].clone()));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,8 +9,10 @@ pub(crate) fn add(
     response: SingleResponse,
     now: f64,
 ) -> Vec<Vec<CheckedResponse>> {
-    let check =
-        RunCheck { run: RunId { model: "reward".into(), tenant: tenant.into(), name: None }, name: "right".into() };
+    let check = RunCheck {
+        run: RunId { model: "reward".into(), tenant: tenant.into(), name: None, pin: String::new() },
+        name: "right".into(),
+    };
     singles.add(check, response, now).into_iter().map(|group| group.responses).collect()
 }
 

@@ -127,6 +127,7 @@ const LINKS: &[(&str, &[&str])] = &[
     ("metrics", &["runtime", "gateway", "shard"]),
     ("metrics-exporter-prometheus", &["runtime"]),
     ("tonic-reflection", &["gateway"]),
+    ("tower-http", &["gateway"]),
     ("toml", &["config", "judge", "assay"]),
     ("comfy-table", &["assay"]),
     ("hdrhistogram", &["assay"]),

@@ -1,9 +1,12 @@
 //! Tests of the web page's routes and of `StatusService`, and that the page gets the same scores as the RPC.
 
+use std::io::read_to_string;
+
+use flate2::read::GzDecoder;
 use proto::v1;
 use proto::v1::status_service_client::StatusServiceClient;
 use proto::v1::status_service_server::StatusService;
-use runtime::axum::body::Body;
+use runtime::axum::body::{Body, to_bytes};
 use runtime::axum::http::{Request, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -13,6 +16,7 @@ use tower::{Service as _, ServiceExt};
 use super::cluster::*;
 use super::fake::{ReplicaBehavior, score};
 use super::http::{HttpAnswer, JSON, get, post, send};
+use crate::runs::SampleOptions;
 use crate::{ServiceLimits, ServiceOptions, TENANT_KEY};
 
 /// The path that the page gets scores from.
@@ -45,6 +49,21 @@ async fn responses_carry_security_headers() {
         assert_eq!(others, ["nosniff", "no-referrer", "no-store"], "{path}");
         let kind = if path == "/" { "text/html; charset=utf-8" } else { "application/json" };
         assert_eq!(header("content-type"), kind);
+    }
+}
+
+#[tokio::test]
+async fn the_page_and_its_data_are_compressed_on_request() {
+    let samples = SampleOptions { keep: true, ..SampleOptions::default() };
+    let (cluster, _fakes) = TestCluster::with(ServiceOptions { samples, ..options() }, &["a"]).await;
+    scores(&cluster, score_body("p", &["a", "b"])).await;
+
+    for path in ["/", "/api/run", "/api/samples"] {
+        let request = Request::get(path).header("accept-encoding", "gzip").body(Body::empty()).unwrap();
+        let response = cluster.router.clone().oneshot(request).await.unwrap();
+        assert_eq!(response.headers()["content-encoding"], "gzip", "{path}");
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert_eq!(read_to_string(GzDecoder::new(&*body)).unwrap(), get(&cluster, path).await.text, "{path}");
     }
 }
 

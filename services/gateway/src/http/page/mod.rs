@@ -27,6 +27,7 @@ use runtime::axum::routing::get;
 use runtime::axum::{Json, Router};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use tower_http::compression::CompressionLayer;
 
 use crate::exchange::GatewayState;
 use crate::problem::Problem;
@@ -72,6 +73,7 @@ pub(super) fn routes() -> Router<Arc<GatewayState>> {
         .route("/api/run", get(runs::figures))
         .route("/api/samples", get(runs::samples))
         .layer(map_response(add_headers))
+        .layer(CompressionLayer::new())
 }
 
 async fn status(State(state): State<Arc<GatewayState>>, headers: HeaderMap) -> Result<Response, PageError> {

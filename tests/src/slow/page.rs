@@ -519,6 +519,34 @@ fn ticks_that_come_before_the_next_drawing_lose_no_run() {
 }
 
 #[test]
+fn a_late_curve_delays_only_itself() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model");
+    for run in ["late", "other", "chosen"] {
+        let body = json!({ "items": [{ "prompt": "p", "response": "r" }], "options": { "run": run } });
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &body).0, 200);
+    }
+
+    let mut browser = Browser::open(&up.url(), 1200);
+    browser.texts("#runs input");
+    browser.evaluate(
+        "const original = fetch, late = Promise.withResolvers();
+        fetch = async (url, options) => (url.includes('run=late') && (await late.promise), original(url, options));
+        location.hash = 'run=chosen&run=late&run=other'",
+    );
+    browser.texts("figure:first-child .dot ~ .dot");
+    assert_eq!(browser.texts("#run-title .legend"), ["chosen", "late(loading)", "other"]);
+    assert_eq!(browser.texts("#line"), ["1 of 1 replica ready"]);
+
+    browser.evaluate("late.resolve()");
+    assert_eq!(browser.texts("figure:first-child:has(.dot ~ .dot ~ .dot)").len(), 1);
+}
+
+#[test]
 fn the_form_never_shows_a_fallback_reward_as_a_score() {
     if skip_without_browser() {
         return;

@@ -228,7 +228,7 @@ function drawFigure(curve, shown, total, smoothing, choose) {
 
   const marks = [...drawPromotions(runPoints), ...drawOnset(curve.fallen)];
   const frame = drawFrame({ name, shapes, up: axis.ticks, along: horizontalTicks(0, total, 1), marks });
-  makeClickable(frame.querySelector(".plot"), name, async (x, y) => {
+  makeClickable(frame.querySelector(".plot"), name, (x, y) => {
     // a plot is about three times as wide as it is high
     const distances = shown.map(({ points }) => {
       const drawn = splitLines(points, value).flatMap((line) =>
@@ -237,7 +237,7 @@ function drawFigure(curve, shown, total, smoothing, choose) {
       return smallest(drawn);
     });
     const nearest = distances.indexOf(smallest(distances));
-    if (nearest > 0) await choose(shown[nearest].id);
+    if (nearest > 0) choose(shown[nearest].id);
   });
   const note = curve.note + (hasBand ? " Shaded: one deviation to each side." : "");
   return drawCaptioned(
@@ -396,10 +396,10 @@ const chosenPoints = () =>
 function makeClickable(plot, name, chooseRunAt) {
   Object.assign(plot, { tabIndex: 0, role: "group", ariaLabel: name + ": the arrow keys choose a time" });
   plot.dataset.focus = name;
-  plot.onclick = async (event) => {
+  plot.onclick = (event) => {
     const { left, top, width, height } = plot.getBoundingClientRect();
     const x = (100 * (event.clientX - left)) / width;
-    await chooseRunAt(x, (100 * (event.clientY - top)) / height);
+    chooseRunAt(x, (100 * (event.clientY - top)) / height);
     chooseAround(x);
     $("samples").scrollIntoView({ block: "nearest" });
   };

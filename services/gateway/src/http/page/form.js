@@ -21,8 +21,8 @@ const chosenModel = () => wanted || $("model").value;
 const needsGroup = (listing) => Boolean(listing?.judge || listing?.compares_responses || listing?.parts);
 const scoresTokens = (listing) => !needsGroup(listing) && !listing?.has_engine && !listing?.has_encoder;
 
-async function listModels(timeout) {
-  const response = await get("assay/v1/models", {}, timeout);
+async function listModels(signal) {
+  const response = await get("assay/v1/models", {}, signal);
   if (!response.ok) return;
   listings = new Map((await response.json()).models.map((it) => [it.name, it]));
   const all = [...listings.values()].filter((it) => !it.is_forbidden);
@@ -138,7 +138,7 @@ async function score() {
     $("busy").textContent = age(seconds());
   }, 500);
   try {
-    if (!listings.size) await listModels(FORM_MODELS_TIMEOUT_MS);
+    if (!listings.size) await listModels(AbortSignal.timeout(FORM_MODELS_TIMEOUT_MS));
     const asked = readForm(),
       { prompt, responses, rubric, metadata } = asked;
     const singles = responses.map((response) => ({ prompt, response }));

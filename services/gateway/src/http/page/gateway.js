@@ -7,9 +7,9 @@ const signed = (headers = {}) => {
   return key ? { ...headers, authorization: "Bearer " + key } : headers;
 };
 
-function get(path, parameters = {}, timeout = STATUS_TIMEOUT_MS) {
+function get(path, parameters = {}, signal = AbortSignal.timeout(STATUS_TIMEOUT_MS)) {
   const address = path + "?" + new URLSearchParams(Object.entries(parameters).filter((it) => it[1] !== undefined));
-  return fetch(address, { cache: "no-store", headers: signed(), signal: AbortSignal.timeout(timeout) });
+  return fetch(address, { cache: "no-store", headers: signed(), signal });
 }
 
 // A trial on this page is an evaluation, and no part of a run.

@@ -4,9 +4,14 @@
 const RUN_COLOURS = ["var(--accent)", "#d9730d", "#1a9c84", "#c247a8", "#8a8f1e", "#2a9fd6", "#a0714f", "#7d8590"];
 // Number of runs from which the list can be searched.
 const MIN_SEARCHED_RUNS = 9;
+const CURVE_TIMEOUT_MS = 60000;
+// Time for which the drawing waits for the curves of a run. Then it goes on without them.
+const MAX_CURVE_WAIT_MS = 1500;
+// The chosen run's samples and gateways can change without its status.
+const REPORT_MAX_AGE_MS = 10000;
 
 let runs = []; // the rows of the usage that have a run
-let reports = new Map(); // the curves of the shown runs by their key, each with the status that it was fetched for
+let curveLoads = new Map(); // by the key of a shown run: its `report`, and the `status` that this was fetched for
 let drawnRuns = ""; // drawing them again would close their tooltips
 let isPressed = false; // drawing now would swallow the click
 
@@ -28,7 +33,7 @@ function labeller(rows) {
 
 // === loading ===
 
-async function followRuns(usage = runs) {
+function followRuns(usage = runs) {
   runs = usage.filter((it) => it.run);
   // the URL of a form has no place for runs
   if (readAddress().view !== "runs") return;
@@ -38,36 +43,41 @@ async function followRuns(usage = runs) {
   }
 
   const wanted = readAddress().runs.slice(0, RUN_COLOURS.length),
-    rows = wanted.map(rowOf).filter(Boolean);
-  const fetched = await Promise.all(rows.map((row, index) => fetchReport(row, index === 0)));
-  // the user may have chosen other runs meanwhile
-  if (
-    JSON.stringify(wanted) !== JSON.stringify(readAddress().runs.slice(0, RUN_COLOURS.length)) ||
-    fetched.includes(null)
-  )
-    return;
-  reports = new Map(fetched.map((report, index) => [keyOf(idOf(rows[index])), report]));
-
-  const [chosen] = rows;
+    rows = wanted.map(rowOf).filter(Boolean),
+    [chosen] = rows;
   if (JSON.stringify(view.run) !== JSON.stringify(chosen ? idOf(chosen) : null)) chooseRun(chosen);
+
+  const keys = rows.map((row) => keyOf(idOf(row)));
+  curveLoads = new Map(keys.map((key) => [key, curveLoads.get(key) ?? { startedAt: performance.now() }]));
+  const loads = keys.map((key) => curveLoads.get(key));
+  rows.forEach((row, index) => fetchReport(row, loads[index], index === 0));
+  if (loads.some((it) => !it.report && performance.now() - it.startedAt < MAX_CURVE_WAIT_MS)) return;
+
   drawRuns(
     rows,
-    fetched,
+    loads.map((it) => it.report),
     wanted.filter((id) => !rowOf(id)),
   );
   if (!chosen) return;
-  view.gateways = fetched[0].live_gateways;
   offerDisagreements(chosen.run.checks.map((it) => it.name));
-  followSamples(fetched[0].samples);
+  view.gateways = loads[0].report?.live_gateways ?? [];
+  followSamples(loads[0].report?.samples);
 }
 
-// Returns the curves of a run; null if they cannot be read. Those of a compared run are fetched again only after a change.
-async function fetchReport(row, isChosen) {
+// Fetches the curves of a run if they are out of date, and draws them. After a failure, the next status tries again.
+async function fetchReport(row, load, isChosen) {
   const status = JSON.stringify(row.run),
-    known = reports.get(keyOf(idOf(row)));
-  if (!isChosen && known?.status === status) return known;
-  const response = await get("api/run", idOf(row));
-  return response.ok ? { ...(await response.json()), status } : null;
+    isDue = isChosen && performance.now() - load.fetchedAt > REPORT_MAX_AGE_MS;
+  if (load.isPending || (load.status === status && !isDue)) return;
+
+  load.isPending = true;
+  const report = await get("api/run", idOf(row), AbortSignal.timeout(CURVE_TIMEOUT_MS))
+    .then((response) => response.ok && response.json())
+    .catch(() => null);
+  load.isPending = false;
+  if (!report) return;
+  Object.assign(load, { report, status, fetchedAt: performance.now() });
+  followRuns();
 }
 
 function chooseRun(row) {
@@ -77,15 +87,15 @@ function chooseRun(row) {
 }
 
 // Makes one of the compared runs the chosen one.
-async function bringToFront(run) {
+function bringToFront(run) {
   const others = readAddress().runs.filter((id) => rowOf(id) !== rowOf(run));
   replaceAddress({ runs: [run, ...others] });
-  await refreshRuns();
+  followRuns();
 }
 
 // === the shown runs ===
 
-// Draws these rows with their reports. `unknown` are the runs of the URL that the gateway does not list.
+// Draws these rows with the reports that have arrived. `unknown` are the runs of the URL that the gateway does not list.
 function drawRuns(rows, rowReports, unknown) {
   const state = JSON.stringify([location.hash, $("run-search").value, runs, rowReports]);
   if (state === drawnRuns || isPressed) return;
@@ -94,13 +104,14 @@ function drawRuns(rows, rowReports, unknown) {
   const [chosen] = rows,
     label = labeller(rows),
     { smoothing } = readAddress();
-  const total = Math.max(0, ...rowReports.map((report) => sum(report.points, countResponses)));
+  const total = Math.max(0, ...rowReports.map((report) => sum(report?.points ?? [], countResponses)));
   const shown = rows.map((row, index) => ({
     id: idOf(row),
     status: row.run,
     label: label(row),
     colour: RUN_COLOURS[index],
-    points: placePoints(rowReports[index].points, total),
+    isLoading: !rowReports[index],
+    points: placePoints(rowReports[index]?.points ?? [], total),
   }));
   runPoints = shown[0]?.points ?? [];
 
@@ -132,10 +143,12 @@ function drawRuns(rows, rowReports, unknown) {
   show("generations", drawGenerations(chosen?.generations.slice(-MAX_GENERATION_COLUMNS) ?? [], ofRun));
 }
 
-const drawLegend = ({ label, colour }) => make("span", "legend", swatch(colour), label);
+const drawLegend = ({ label, colour, isLoading }) =>
+  make("span", "legend", swatch(colour), label, isLoading ? quiet("(loading)") : "");
 
 function describeExtent(shown) {
   if (shown.length > 1) return "";
+  if (shown[0]?.isLoading) return "Loading.";
   if (!runPoints.length) return runs.length ? "" : "No scores yet. Curves appear with the first scores.";
 
   const { spread, gateways } = shown[0].status;
@@ -243,8 +256,8 @@ function drawWarnings(row, label) {
 function drawSamplesButton(check, run, text = "Show where they disagree most") {
   const button = make("button", "", text);
   button.dataset.focus = `alarm of ${check.name}: ${text}`;
-  button.onclick = async () => {
-    if (run) await bringToFront(run);
+  button.onclick = () => {
+    if (run) bringToFront(run);
     listDisagreements(check.name, onsetOf(check));
     markPeriod();
     $("samples").scrollIntoView({ block: "nearest" });
@@ -261,8 +274,7 @@ function drawAlarm(check, label) {
   return make("p", "bad", make("span", "", make("b", "", `${label}: the reward may be hacked.`), facts), button);
 }
 
-// the next look at the status tells if the gateway is not reached
-const refreshRuns = () => followRuns().catch(() => {});
+const refreshRuns = () => followRuns();
 
 addEventListener("hashchange", refreshRuns);
 $("run-search").oninput = refreshRuns;

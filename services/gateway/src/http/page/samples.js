@@ -72,7 +72,7 @@ async function loadSamples() {
     { revision } = view.counts;
   loading.isLoading = true;
   try {
-    const response = await get("api/samples", loading.run, SAMPLES_TIMEOUT_MS);
+    const response = await get("api/samples", loading.run, AbortSignal.timeout(SAMPLES_TIMEOUT_MS));
     if (!response.ok) throw new Error((await response.json()).error);
     Object.assign(loading, { groups: parseGroups(await response.text()), revision, problem: "" });
   } catch (error) {
@@ -234,7 +234,7 @@ function describeSamples() {
     ? ` Too large for the setting samples.memory: ${counted(view.counts.too_large, "group")}.`
     : "";
   const none = view.run ? "None at this gateway. Samples end with the gateway that keeps them." : "No groups yet.";
-  if (!view.groups.length) return (view.isLoading ? "Loading." : none) + tooLarge;
+  if (!view.groups.length) return (view.isLoading || (view.run && view.counts === undefined) ? "Loading." : none) + tooLarge;
 
   const listed = counted(view.listed.length, "sampled group");
   if (!view.period) return `${listed} of the whole run. Click a curve for those of that time.${tooLarge}`;

@@ -23,7 +23,7 @@ async function look() {
     const status = await response.json();
     draw(status);
     if (status.models.some((it) => !listings.has(it.name))) await listModels();
-    await followRuns([...status.usage, ...status.named_runs]);
+    followRuns([...status.usage, ...status.named_runs]);
     heard = Date.now() / 1000;
     reachable(null);
   } catch (error) {

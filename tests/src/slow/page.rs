@@ -287,6 +287,42 @@ fn one_click_leads_from_an_alarm_to_the_responses_on_which_the_check_disagrees()
 }
 
 #[test]
+fn the_newest_samples_are_listed_before_the_others_have_arrived() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let up = work.serve("model --keep-samples");
+    let items = ["old", "new", "newer"].map(|prompt| json!({ "prompt": prompt, "responses": ["a", "b"] }));
+    for item in items {
+        assert_eq!(post(&up.endpoint, "/assay/v1/score", &json!({ "items": [item] })).0, 200);
+    }
+
+    // the test passes the samples on, one line at a time
+    let mut browser = Browser::open(&format!("{}/#view=cluster", up.url()), 1200);
+    browser.texts("#line.good");
+    browser.evaluate(
+        r"const original = fetch;
+        var lines, link;
+        fetch = async (url, options) => {
+            const response = await original(url, options);
+            if (!url.startsWith('api/samples')) return response;
+            lines = (await response.text()).split(/(?<=\n)/).map((line) => new TextEncoder().encode(line));
+            const body = new ReadableStream({ start: (controller) => (link = controller) });
+            setTimeout(() => link.enqueue(lines.shift()), 1.2 * LIST_INTERVAL_MS);
+            return new Response(body);
+        };
+        location.hash = ''",
+    );
+    assert_eq!(browser.texts("#group .turn .text"), ["newer"]);
+    assert!(browser.texts("#sample-extent")[0].starts_with("Loading more"));
+
+    browser.evaluate("lines.forEach((line) => link.enqueue(line)); link.close()");
+    assert!(browser.texts(".preview:nth-child(3)")[0].ends_with("old"));
+}
+
+#[test]
 fn a_comparison_leads_to_the_responses_of_the_compared_run() {
     if skip_without_browser() {
         return;

@@ -113,7 +113,9 @@ impl Description {
         self.get::<Value>("/api/run", "getRun", "Returns the curves and the histogram of a run.", &run);
 
         let summary = "Returns the sampled groups of a run, oldest first.";
-        self.get::<Value>("/api/samples", "getSamples", summary, &run)["responses"]["200"] =
+        let order = "A time in seconds since 1970. The groups before it come first, newest first.";
+        let samples = [&run[..], &[parameter("query", "back_from", "number", order)]].concat();
+        self.get::<Value>("/api/samples", "getSamples", summary, &samples)["responses"]["200"] =
             json!({ "description": "Rows that `assay score` reads.", "content": { "application/jsonl": {} } });
 
         for (_, route) in self.paths.iter_mut().filter(|(path, _)| path.starts_with("/api/")) {

@@ -45,6 +45,8 @@ pub(crate) struct GroupOffer {
     pub(crate) has_unscored: bool,
     /// The approximate size of its texts.
     pub(crate) bytes: usize,
+    /// The time of its scores, in seconds since 1970.
+    pub(crate) time: f64,
 }
 
 /// The amount of a run's samples.
@@ -81,6 +83,8 @@ struct KeptGroup {
     parts: Vec<Bytes>,
     bytes: usize,
     started_at: Instant,
+    /// The time of its first scores, in seconds since 1970.
+    time: f64,
 }
 
 /// Maximum number of groups in a reservoir: eight for each point of a curve.
@@ -133,7 +137,7 @@ impl SampleStore {
             return;
         }
         samples.revision += 1;
-        samples.reservoir(offer).insert(id, part);
+        samples.reservoir(offer).insert(id, part, offer.time);
 
         while runs.values().map(RunSamples::bytes).sum::<usize>() > self.max_bytes {
             let Some(samples) = find_displaced(&mut runs) else { return };
@@ -186,15 +190,17 @@ impl SampleStore {
         }
     }
 
-    /// Returns the ids of a run's groups, oldest first.
-    pub(crate) fn ids(&self, run: &RunId) -> Vec<u64> {
+    /// Returns the ids of a run's groups: those before a time with the newest first, then the others with the oldest first.
+    pub(crate) fn ids(&self, run: &RunId, back_from: f64) -> Vec<u64> {
         let runs = self.runs.lock();
         let Some(samples) = runs.get(run) else { return Vec::new() };
 
         // a joined group can have parts in both reservoirs
         let unscored = samples.unscored.groups.iter().filter(|(id, _)| !samples.scored.groups.contains_key(id));
         let mut groups: Vec<_> = samples.scored.groups.iter().chain(unscored).collect();
-        groups.sort_by_key(|(_, group)| group.started_at);
+        groups.sort_by(|(_, a), (_, b)| a.time.total_cmp(&b.time).then(a.started_at.cmp(&b.started_at)));
+        let earlier = groups.partition_point(|(_, group)| group.time < back_from);
+        groups[..earlier].reverse();
         groups.into_iter().map(|(id, _)| *id).collect()
     }
 
@@ -277,14 +283,14 @@ impl Reservoir {
         self.id_limit.is_none_or(|limit| id < limit)
     }
 
-    fn insert(&mut self, id: u64, part: Bytes) {
+    fn insert(&mut self, id: u64, part: Bytes, time: f64) {
         // the limit may have fallen since the draw
         if !self.admits(id) {
             return;
         }
 
         let bytes = part.len() + PART_OVERHEAD_BYTES;
-        let empty = KeptGroup { parts: Vec::new(), bytes: 0, started_at: Instant::now() };
+        let empty = KeptGroup { parts: Vec::new(), bytes: 0, started_at: Instant::now(), time };
         let group = self.groups.entry(id).or_insert(empty);
         group.parts.push(part);
         group.bytes += bytes;

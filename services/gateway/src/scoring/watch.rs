@@ -228,6 +228,7 @@ impl AnsweredCall<'_> {
             join_key: self.single_prompt(group).map(|hash| hash ^ generation),
             has_unscored: self.answers_of(group).any(|answer| answer.result.is_err()),
             bytes: group.iter().map(|index| self.text_bytes(&self.inputs[*index])).chain(critiques).sum(),
+            time,
         };
 
         samples.offer(self.run, offer, |id| {

@@ -186,3 +186,18 @@ async fn unnamed_calls_form_one_run_for_each_pin() {
         assert_eq!(call(0, &format!("{SAMPLES_PATH}{query}"), None).await.text.lines().count(), groups, "{query}");
     }
 }
+
+#[tokio::test]
+async fn samples_can_start_with_the_groups_before_a_time() {
+    let (cluster, _fakes) = TestCluster::with(keeping(options()), &["a"]).await;
+    for prompt in ["a", "b", "c", "d"] {
+        post(&cluster, SCORE_PATH, &json!({ "items": [{ "prompt": prompt, "responses": ["x", "y"] }] })).await;
+    }
+
+    let rows = parse_rows(&get(&cluster, SAMPLES_PATH).await.text);
+    let middle = rows[1..3].iter().map(|row| row["sample"]["time"].as_f64().unwrap()).sum::<f64>() / 2.0;
+    for (time, order) in [("Infinity".to_owned(), [3, 2, 1, 0]), (middle.to_string(), [1, 0, 2, 3])] {
+        let found = parse_rows(&get(&cluster, &format!("{SAMPLES_PATH}?back_from={time}")).await.text);
+        assert_eq!(found, order.map(|index| rows[index].clone()));
+    }
+}

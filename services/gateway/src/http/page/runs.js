@@ -81,6 +81,7 @@ async function fetchReport(row, load, isChosen) {
 }
 
 function chooseRun(row) {
+  view.download?.abort();
   view = newView(row ? idOf(row) : null);
   $("commands").hidden = true;
   listGroups();

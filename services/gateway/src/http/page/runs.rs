@@ -26,6 +26,8 @@ struct RunQuery {
     tenant: Option<String>,
     run: String,
     pin: Option<String>,
+    /// The time from which the samples go backwards, before the later ones follow.
+    back_from: f64,
 }
 
 #[derive(Serialize)]
@@ -61,7 +63,7 @@ pub(super) async fn figures(
     Ok(Json(report).into_response())
 }
 
-/// Returns the samples of a run as JSON Lines, oldest first.
+/// Returns the samples of a run as JSON Lines, by default oldest first.
 pub(super) async fn samples(
     State(state): State<Arc<GatewayState>>,
     uri: Uri,
@@ -79,7 +81,7 @@ pub(super) async fn samples(
     // a slow reader holds one group at a time
     let lines = query.select_pins(&state, &run).into_iter().flat_map(move |run| {
         let samples = samples.clone();
-        samples.ids(&run).into_iter().flat_map(move |id| samples.lines(&run, id))
+        samples.ids(&run, query.back_from).into_iter().flat_map(move |id| samples.lines(&run, id))
     });
     let body = Body::from_stream(tokio_stream::iter(lines.map(Ok::<_, Infallible>)));
     let headers = [(CONTENT_TYPE, "application/jsonl"), (CONTENT_DISPOSITION, "attachment; filename=samples.jsonl")];

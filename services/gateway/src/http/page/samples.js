@@ -1,6 +1,6 @@
 // The sampled groups of the chosen run: a list to search and sort, and the responses of one group.
 
-const SAMPLES_TIMEOUT_MS = 120000,
+const LIST_INTERVAL_MS = 1000,
   GROUPS_PER_PAGE = 50,
   MAX_PREVIEW_CHARS = 200,
   NEAREST_GROUPS = 5;
@@ -48,7 +48,8 @@ function newView(run) {
     open: null,
     isNearest: false, // true if the period has no groups, and the nearest ones are listed
     isReading: false,
-    isLoading: false,
+    isOpenKept: false, // false while a group that arrives may take the place of the open one
+    download: null, // the pending request for the groups
     problem: "",
   };
 }
@@ -57,45 +58,43 @@ function newView(run) {
 
 function followSamples(counts) {
   view.counts = counts;
-  const mayReplace = !view.groups.length || (!view.isReading && counts?.bytes < MAX_FOLLOWED_BYTES);
+  const mayReplace = !view.revision || (!view.isReading && counts?.bytes < MAX_FOLLOWED_BYTES);
   if (mayReplace) loadSamples();
   drawSampleExtent();
 }
 
 const hasNewSamples = () => Boolean(view.counts) && view.counts.revision !== view.revision;
 
+// Loads the samples, first those of the chosen period, and lists them as they arrive.
 async function loadSamples() {
-  if (view.isLoading || !hasNewSamples()) return;
+  const backFrom = view.period?.to ?? Infinity;
+  if (!hasNewSamples() || view.download?.backFrom === backFrom) return;
 
-  // the user may choose another run meanwhile
+  // the user may choose another run or period meanwhile
+  view.download?.abort();
   const loading = view,
-    { revision } = view.counts;
-  loading.isLoading = true;
+    { revision } = view.counts,
+    download = (view.download = Object.assign(new AbortController(), { backFrom }));
+  const arrived = new Map();
+  const listArrived = () => [...arrived.values()].map((it) => (it.group ??= toGroup(it.rows, it.lines)));
+  let listedAt = performance.now();
   try {
-    const response = await get("api/samples", loading.run, AbortSignal.timeout(SAMPLES_TIMEOUT_MS));
-    if (!response.ok) throw new Error((await response.json()).error);
-    Object.assign(loading, { groups: parseGroups(await response.text()), revision, problem: "" });
+    for await (const line of fetchLines("api/samples", { ...view.run, back_from: backFrom }, download)) {
+      const row = JSON.parse(line),
+        { rows = [], lines = [] } = arrived.get(row.sample.group) ?? {};
+      arrived.set(row.sample.group, { rows: [...rows, row], lines: [...lines, line + "\n"] });
+      if (performance.now() - listedAt < LIST_INTERVAL_MS) continue;
+      view.groups = [...view.groups.filter((it) => !arrived.has(it.id)), ...listArrived()];
+      listGroups();
+      listedAt = performance.now();
+    }
+    Object.assign(loading, { groups: listArrived(), revision, problem: "" });
   } catch (error) {
+    if (loading.download !== download) return;
     loading.problem = "The samples cannot be loaded: " + error.message;
   }
-  loading.isLoading = false;
+  loading.download = null;
   listGroups();
-}
-
-function parseGroups(text) {
-  const rowsById = new Map();
-  for (const line of text.split("\n").filter(Boolean)) {
-    const row = JSON.parse(line),
-      id = row.sample.group;
-    if (!rowsById.has(id)) rowsById.set(id, []);
-    rowsById.get(id).push({ row, line });
-  }
-  return [...rowsById.values()].map((rows) =>
-    toGroup(
-      rows.map((it) => it.row),
-      rows.map((it) => it.line + "\n"),
-    ),
-  );
 }
 
 function toGroup(rows, lines) {
@@ -161,11 +160,11 @@ function messageText({ role, content, ...others }) {
 function choosePeriod(period) {
   view.period = period;
   listFromTop();
-  if (period && period.to > (view.groups.at(-1)?.time ?? 0)) loadSamples();
+  if (view.download || (period && period.to > largest(view.groups.map((it) => it.time)))) loadSamples();
 }
 
 function listFromTop() {
-  Object.assign(view, { shown: GROUPS_PER_PAGE, open: null, isReading: true });
+  Object.assign(view, { shown: GROUPS_PER_PAGE, open: null, isReading: true, isOpenKept: false });
   listGroups();
   $("groups").scrollTop = 0;
 }
@@ -186,7 +185,9 @@ function listGroups() {
     .filter((it) => it.searched.includes(query))
     .sort((a, b) => key(a) - key(b));
   drawGroups();
-  openGroup(view.listed.find((it) => view.isReading && it.id === view.open?.id) ?? view.listed[0]);
+  const group = view.listed.find((it) => view.isOpenKept && it.id === view.open?.id) ?? view.listed[0];
+  // drawing it again would scroll it to its top
+  if (!group || group !== view.open) openGroup(group);
   drawSampleExtent();
 }
 
@@ -234,9 +235,9 @@ function describeSamples() {
     ? ` Too large for the setting samples.memory: ${counted(view.counts.too_large, "group")}.`
     : "";
   const none = view.run ? "None at this gateway. Samples end with the gateway that keeps them." : "No groups yet.";
-  if (!view.groups.length) return (view.isLoading || (view.run && view.counts === undefined) ? "Loading." : none) + tooLarge;
+  if (!view.groups.length) return (view.download || (view.run && view.counts === undefined) ? "Loading." : none) + tooLarge;
 
-  const listed = counted(view.listed.length, "sampled group");
+  const listed = (view.download ? "Loading more. So far " : "") + counted(view.listed.length, "sampled group");
   if (!view.period) return `${listed} of the whole run. Click a curve for those of that time.${tooLarge}`;
   const { from, to } = view.period;
   if (view.isNearest) return `${listed} nearest to ${clockTime(from)}`;
@@ -254,8 +255,8 @@ function drawSampleExtent() {
   if ($("part").textContent !== origin) show("part", origin);
   $("sample-browser").hidden = !view.groups.length;
   $("whole-run").hidden = !view.period || !view.groups.length;
-  $("refresh").hidden = view.isLoading || !hasNewSamples();
-  $("download").disabled = !view.listed.length;
+  $("refresh").hidden = Boolean(view.download) || !hasNewSamples();
+  $("download").disabled = !view.listed.length || Boolean(view.download);
   $("sample-colouring").hidden = !scoresTokens(listings.get(view.run?.model));
 }
 
@@ -286,6 +287,7 @@ function drawPreview(group) {
       prompt.slice(0, MAX_PREVIEW_CHARS),
     ),
   );
+  preview.ariaCurrent = group === view.open;
   preview.onclick = () => openGroup(group);
   return preview;
 }
@@ -397,6 +399,8 @@ for (const name of ["pointerenter", "focusin"])
   $("sample-browser").addEventListener(name, () => {
     view.isReading = true;
   });
+for (const name of ["pointerdown", "wheel", "keydown"])
+  $("sample-browser").addEventListener(name, () => (view.isOpenKept = true), { passive: true });
 $("groups").onkeydown = (event) => {
   const next = { ArrowDown: event.target.nextElementSibling, ArrowUp: event.target.previousElementSibling }[event.key];
   if (!next) return;

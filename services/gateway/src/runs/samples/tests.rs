@@ -4,14 +4,14 @@ use tokio::time::advance;
 
 use super::*;
 
-const GROUP: GroupOffer = GroupOffer { join_key: None, has_unscored: false, bytes: 0 };
+const GROUP: GroupOffer = GroupOffer { join_key: None, has_unscored: false, bytes: 0, time: 0.0 };
 
 fn run(tenant: &str) -> RunId {
     RunId { model: "m".to_owned(), tenant: tenant.to_owned(), name: None, pin: String::new() }
 }
 
 fn texts(store: &SampleStore, run: &RunId) -> Vec<String> {
-    store.ids(run).into_iter().map(|id| String::from_utf8(store.lines(run, id).concat()).unwrap()).collect()
+    store.ids(run, 0.0).into_iter().map(|id| String::from_utf8(store.lines(run, id).concat()).unwrap()).collect()
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn samples_cover_a_long_run_evenly_and_include_a_rare_failure() {
     let lab = run("lab");
     let mut written = 0;
     for number in 0..40_000 {
-        store.offer(&lab, GroupOffer { has_unscored: number == 31_234, ..GROUP }, |_| {
+        store.offer(&lab, GroupOffer { has_unscored: number == 31_234, time: f64::from(number), ..GROUP }, |_| {
             written += 1;
             number.to_string()
         });
@@ -41,7 +41,7 @@ fn samples_cover_a_long_run_evenly_and_include_a_rare_failure() {
 async fn the_largest_run_makes_room_unless_one_has_ended() {
     let store = SampleStore::new(MIN_MEMORY);
     let fill = |tenant, groups| (0..groups).for_each(|_| store.offer(&run(tenant), GROUP, |_| "x".repeat(768)));
-    let kept = || ["small", "large", "new"].map(|tenant| store.ids(&run(tenant)).len());
+    let kept = || ["small", "large", "new"].map(|tenant| store.ids(&run(tenant), 0.0).len());
 
     fill("small", 10);
     fill("large", 1000);
@@ -83,5 +83,5 @@ fn many_names_win_a_tenant_no_more_memory() {
     for name in 0..20 {
         fill(&RunId { name: crate::runs::RunName::new(&name.to_string()), ..run("busy") });
     }
-    assert!((31..=33).contains(&store.ids(&run("quiet")).len()));
+    assert!((31..=33).contains(&store.ids(&run("quiet"), 0.0).len()));
 }

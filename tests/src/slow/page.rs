@@ -10,6 +10,7 @@ use tests::golden;
 use crate::support::assay::{assay, jsonl, score, wait_until};
 use crate::support::browser::{Browser, document, skip_without_browser};
 use crate::support::fake_engine::{self, CRITIQUE, FakeEngine};
+use crate::support::folder::ModelFolder;
 use crate::support::http::post;
 use crate::support::up::{UpServer, get};
 use crate::support::workdir::Workdir;
@@ -635,6 +636,26 @@ fn a_key_with_a_stray_character_is_refused_and_the_right_one_shows_its_tenant() 
     browser.click("#forget-key:not([hidden])", 0.5);
     enter_key(&mut browser, &beta);
     assert_eq!(browser.texts("#forget-key:not([hidden])"), ["Forget the key of beta"]);
+}
+
+#[test]
+fn the_page_of_a_pinned_key_names_the_generation_that_it_gets() {
+    if skip_without_browser() {
+        return;
+    }
+
+    let work = Workdir::with_rows([]);
+    let created = work.run("keys create --tenant lab --file keys.toml --manages-models --generation 1");
+    let key = created.split_whitespace().find(|word| word.starts_with("ak_")).unwrap();
+    let up = work.serve(&format!("{} --name model --keys keys.toml", golden("gemma2-v4").display()));
+    let mut browser = Browser::open(&format!("{}/#view=cluster", up.url()), 1200);
+    enter_key(&mut browser, key);
+    let first = browser.texts("#rewards code").concat();
+
+    let retrained = ModelFolder::copy_golden("gemma2-v4").flip_unsampled_bit();
+    work.run(&format!("models load {} --promote --endpoint {} --api-key {key}", retrained.path_str(), up.url()));
+    assert_eq!(browser.texts("#rewards div + div"), [format!("model for this key: generation 1{first}")]);
+    assert_eq!(browser.texts("#models dl div")[..2], ["generation2", "generation for this key1"]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ const MAX_DETAILED_REPLICAS = 6;
 let readings = []; // of the last seconds
 let rates = []; // of the last minutes
 let modelNames = []; // of the weights: a reward of several models has no versions
+let listedFor = ""; // the weights that were served when the models were listed
 let heard = null; // when the gateway last answered
 
 async function look() {
@@ -21,8 +22,8 @@ async function look() {
     if (closed) throw new Error((await response.json()).error);
     if (!response.ok) throw new Error("it answers with HTTP status " + response.status);
     const status = await response.json();
+    await followModels(status);
     draw(status);
-    if (status.models.some((it) => !listings.has(it.name))) await listModels();
     followRuns([...status.usage, ...status.named_runs]);
     heard = Date.now() / 1000;
     reachable(null);
@@ -31,6 +32,14 @@ async function look() {
     reachable(error.name === "TimeoutError" ? "it does not answer" : error.message);
   }
   setTimeout(look, EVERY);
+}
+
+// Lists the models again after a promotion.
+async function followModels(status) {
+  const served = JSON.stringify([status.rewards, status.models.map((it) => it.generation)]);
+  if (served === listedFor && status.models.every((it) => listings.has(it.name))) return;
+  await listModels();
+  listedFor = served;
 }
 
 function reachable(problem) {
@@ -51,7 +60,7 @@ function draw(status) {
   drawHealth(status);
   measure(status);
   modelNames = status.models.map((it) => it.name);
-  show("rewards", ...status.rewards.map((it) => entry(it.name, make("code", "", it.digest || "none yet"))));
+  show("rewards", ...status.rewards.flatMap(drawDigests));
   show("models", ...status.models.map(drawModel));
   drawReplicas(status);
   drawGatewayList(status);
@@ -108,13 +117,26 @@ function drawCurve(now) {
   $("peak").textContent = rates.length ? "peak " + count(Math.max(...rates.map((it) => it.rate))) : "";
 }
 
+// The list of models describes what this key gets, and the status what is promoted.
+function drawDigests({ name, digest }) {
+  const served = entry(name, make("code", "", digest || "none yet")),
+    listing = listings.get(name);
+  if (!digest || !listing?.generation || !listing.reward || listing.reward.digest === digest) return [served];
+  return [
+    served,
+    entry(`${name} for this key: generation ${listing.generation}`, make("code", "", listing.reward.digest)),
+  ];
+}
+
 function drawModel(model) {
+  const ownGeneration = listings.get(model.name)?.generation;
   const fingerprint = make("code", "", model.fingerprint ? model.fingerprint.slice(0, 12) : "none yet");
   fingerprint.title = model.fingerprint;
   const facts = make(
     "dl",
     "",
     entry("generation", model.generation || "none yet"),
+    ...(ownGeneration && ownGeneration !== model.generation ? [entry("generation for this key", ownGeneration)] : []),
     entry("fingerprint", fingerprint),
     entry("replicas ready", model.replicas_ready),
     entry("replicas on standby", model.replicas_standby),
@@ -289,6 +311,8 @@ async function lookAtGateways() {
     if (response.ok) drawGateways(await response.json());
     const usage = await get("api/usage");
     if (usage.ok) drawUsage(await usage.json());
+    // the pin of the key may have changed
+    if (readAddress().view === "cluster") await listModels();
   } catch {} // the status tells that the gateway is not reached
   setTimeout(lookAtGateways, keepsSamples === null ? EVERY : GATEWAYS_INTERVAL_MS);
 }

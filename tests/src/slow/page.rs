@@ -350,6 +350,8 @@ fn a_comparison_leads_to_the_responses_of_the_compared_run() {
     for action in ["document.querySelector('#run-warnings button').click()", click_curve] {
         let mut browser = Browser::open(&format!("{}/#run=honest&run=hacked", up.url()), 1200);
         assert_eq!(browser.texts("#run-warnings button"), ["hacked"]);
+        let colours = "[...document.querySelectorAll('#runs input')].map((it) => it.style.accentColor)";
+        let before = browser.evaluate(colours);
         browser.evaluate(action);
         wait_until("a late group of the hacked run is open", Duration::from_secs(60), || {
             let prompt = browser.texts("#group .turn .text").concat();
@@ -357,6 +359,7 @@ fn a_comparison_leads_to_the_responses_of_the_compared_run() {
         });
         assert_eq!(browser.texts("#run-title .legend"), ["hacked", "honest"]);
         assert!(browser.texts(".preview").len() <= 30);
+        assert_eq!(browser.evaluate(colours), before);
     }
 }
 

@@ -218,6 +218,8 @@ function drawFigure(curve, shown, total, smoothing, choose) {
   for (const { points, colour } of shown.toReversed()) {
     for (const line of splitLines(points, value)) {
       const style = "stroke: " + colour;
+      if (shown.length > 1 && line[0].isPromotion)
+        shapes.push(shape("path", { class: "dot", d: `M${trace(line, value)[0]}h0`, style }));
       if (smoothing) shapes.push(shape("path", { class: "raw", d: "M" + trace(line, value, 0).join("L"), style }));
       shapes.push(
         shape("path", { class: line.length > 1 ? "line" : "dot", d: "M" + trace(line, value).join("L") + "h0", style }),
@@ -226,7 +228,8 @@ function drawFigure(curve, shown, total, smoothing, choose) {
   }
   shapes.push(...drawTooltips(curve, shown));
 
-  const marks = [...drawPromotions(runPoints), ...drawOnset(curve.fallen)];
+  // among several runs, the mark of a promotion would seem to belong to all
+  const marks = shown.length > 1 ? [] : [...drawPromotions(runPoints), ...drawOnset(curve.fallen)];
   const frame = drawFrame({ name, shapes, up: axis.ticks, along: horizontalTicks(0, total, 1), marks });
   makeClickable(frame.querySelector(".plot"), name, (x, y) => {
     // a plot is about three times as wide as it is high
@@ -401,7 +404,7 @@ function makeClickable(plot, name, chooseRunAt) {
     const x = (100 * (event.clientX - left)) / width;
     chooseRunAt(x, (100 * (event.clientY - top)) / height);
     chooseAround(x);
-    $("samples").scrollIntoView({ block: "nearest" });
+    revealSamples();
   };
   plot.onkeydown = (event) => {
     const chosen = chosenPoints(),

@@ -1,6 +1,6 @@
 // Follows the runs of all gateways: the chosen one, those that the user compares it with, and the warnings of checks.
 
-// The chosen run has the first.
+// A run keeps its colour while it is shown. A single run has the first.
 const RUN_COLOURS = ["var(--accent)", "#d9730d", "#1a9c84", "#c247a8", "#8a8f1e", "#2a9fd6", "#a0714f", "#7d8590"];
 // Number of runs from which the list can be searched.
 const MIN_SEARCHED_RUNS = 9;
@@ -18,6 +18,7 @@ let isPressed = false; // drawing now would swallow the click
 const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name, pin: row.run_pin });
 const keyOf = (id) => JSON.stringify([id.model, id.tenant, id.run, id.pin]);
 const rowOf = (id) => runs.find((row) => givenFields(id).every((field) => idOf(row)[field] === id[field]));
+const colourOf = (row) => curveLoads.get(keyOf(idOf(row)))?.colour;
 const alarmsOf = (row) => row.run.checks.filter((it) => it.divergence);
 
 // Returns a function that names a run by what differs between these runs. A single run has its whole name.
@@ -50,6 +51,8 @@ function followRuns(usage = runs) {
   const keys = rows.map((row) => keyOf(idOf(row)));
   curveLoads = new Map(keys.map((key) => [key, curveLoads.get(key) ?? { startedAt: performance.now() }]));
   const loads = keys.map((key) => curveLoads.get(key));
+  if (loads.length === 1) loads[0].colour = RUN_COLOURS[0];
+  for (const load of loads) load.colour ??= RUN_COLOURS.find((colour) => loads.every((it) => it.colour !== colour));
   rows.forEach((row, index) => fetchReport(row, loads[index], index === 0));
   if (loads.some((it) => !it.report && performance.now() - it.startedAt < MAX_CURVE_WAIT_MS)) return;
 
@@ -110,7 +113,7 @@ function drawRuns(rows, rowReports, unknown) {
     id: idOf(row),
     status: row.run,
     label: label(row),
-    colour: RUN_COLOURS[index],
+    colour: colourOf(row),
     isLoading: !rowReports[index],
     points: placePoints(rowReports[index]?.points ?? [], total),
   }));
@@ -184,7 +187,7 @@ function drawRunEntry(row, label, shownRows) {
     isShown = index >= 0;
   const box = Object.assign(make("input"), { type: "checkbox", checked: isShown, ariaLabel: "compare " + label });
   box.disabled = shownRows.length === (isShown ? 1 : RUN_COLOURS.length);
-  box.style.accentColor = RUN_COLOURS[index] ?? "";
+  box.style.accentColor = colourOf(row) ?? "";
   box.dataset.focus = "compare " + label;
   box.onchange = () => {
     // over a slow link, the URL has ticks that are not drawn yet
@@ -261,7 +264,7 @@ function drawSamplesButton(check, run, text = "Show where they disagree most") {
     if (run) bringToFront(run);
     listDisagreements(check.name, onsetOf(check));
     markPeriod();
-    $("samples").scrollIntoView({ block: "nearest" });
+    revealSamples();
   };
   return button;
 }

@@ -49,6 +49,7 @@ function newView(run) {
     isNearest: false, // true if the period has no groups, and the nearest ones are listed
     isReading: false,
     isOpenKept: false, // false while a group that arrives may take the place of the open one
+    isAwaited: false, // true if the page scrolls to the groups when they arrive
     download: null, // the pending request for the groups
     problem: "",
   };
@@ -189,6 +190,12 @@ function listGroups() {
   // drawing it again would scroll it to its top
   if (!group || group !== view.open) openGroup(group);
   drawSampleExtent();
+  if (view.isAwaited && view.groups.length) revealSamples();
+}
+
+function revealSamples() {
+  $("samples").scrollIntoView({ block: "nearest" });
+  view.isAwaited = !view.groups.length;
 }
 
 function offerDisagreements(checks) {

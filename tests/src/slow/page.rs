@@ -636,8 +636,10 @@ fn a_key_with_a_stray_character_is_refused_and_the_right_one_shows_its_tenant() 
     assert!(browser.texts("#load-title")[0].contains("tenant alpha"));
     assert_eq!(browser.texts("#answer .tag"), ["ok"]);
 
+    browser.evaluate("history.replaceState(null, '', '#tenant=alpha')");
     browser.click("#forget-key:not([hidden])", 0.5);
     enter_key(&mut browser, &beta);
+    assert_eq!(browser.evaluate("location.hash"), "");
     assert_eq!(browser.texts("#forget-key:not([hidden])"), ["Forget the key of beta"]);
 }
 

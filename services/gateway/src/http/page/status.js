@@ -192,7 +192,7 @@ function drawReplica(replica) {
     "",
     make("span", "name", replica.name),
     tag(replica.state),
-    quiet(replica.kind === "engine" ? "engine" : "epoch " + replica.epoch),
+    quiet(replica.kind === "engine" ? "engine" : replica.epoch ? "epoch " + replica.epoch : ""),
     quiet(replica.model),
     quiet(replica.address === replica.name ? "" : replica.address),
   );
@@ -264,15 +264,14 @@ function drawBudget(budget) {
 
 const MOST_CHANGES = 10,
   CHANGES_EVERY = 5000;
-let permitted = true; // false after a refusal, until there is another key
+const refusedModels = new Set(); // until there is another key
 
 async function lookAtChanges() {
   try {
     const seen = new Map();
-    for (const model of permitted ? modelNames : []) {
+    for (const model of modelNames.filter((name) => !refusedModels.has(name))) {
       const response = await get("assay/v1/versions", { model });
-      permitted = response.status !== 401 && response.status !== 403;
-      if (!permitted) break;
+      if ([401, 403].includes(response.status)) refusedModels.add(model);
       // adapters have the changes of their model
       if (response.ok) await response.json().then((it) => seen.set(it.model, it.changes));
     }
@@ -347,11 +346,12 @@ $("door").onsubmit = (event) => {
   $("key-fault").hidden = /^[ -~]*$/.test(key);
   if (!$("key-fault").hidden) return;
   sessionStorage.setItem(KEY, key);
-  permitted = true;
+  refusedModels.clear();
   followLink();
 };
 $("forget-key").onclick = () => {
   sessionStorage.removeItem(KEY);
+  replaceAddress({ runs: [] });
   location.reload();
 };
 look().then(lookAtChanges);

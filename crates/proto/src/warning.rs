@@ -33,8 +33,10 @@ impl BudgetStatus {
     /// Returns a warning if the budget is exhausted, or has at most a tenth left. The Python client warns at that share too.
     pub fn warning(&self) -> Option<Warning> {
         let Self { tenant, key, tokens, remaining, renews_at, .. } = self;
-        let state = if self.exhausted {
+        let state = if self.exhausted && *remaining == 0 {
             "is exhausted".to_owned()
+        } else if self.exhausted {
+            format!("has too few tokens for a call, with {remaining} left")
         } else if *remaining <= tokens / 10 {
             format!("has only {remaining} of {tokens} tokens left")
         } else {

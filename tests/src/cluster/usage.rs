@@ -113,7 +113,7 @@ async fn budgets_outlast_a_rolling_restart_and_can_be_raised() {
     wait_until("the other gateway knows it", START_TIMEOUT, || {
         run_with_key(&solo, &check)
             .unwrap_or_else(|printed| printed)
-            .contains("the budget of the key solo is exhausted")
+            .contains("the budget of the key solo has too few tokens for a call")
     });
 
     at_etcd(&cluster, "keys update solo --budget 2000/month");

@@ -38,6 +38,8 @@ pub(crate) struct ShareAge<'a> {
 
 /// Time for which a gateway that has vanished is listed. Its successor may have another name.
 const VANISHED_MAX_AGE: Duration = Duration::from_secs(3600);
+/// Time for which the records of others may still list a gateway that has shut down since. They are ignored meanwhile.
+const MAX_RECORD_LAG: Duration = Duration::from_secs(60);
 
 impl PeerShares {
     /// Takes the records of all gateways, and the one that has just ended.
@@ -51,10 +53,11 @@ impl PeerShares {
                 self.vanished_gateways.entry(name).or_insert(now + time_left);
             }
         }
-        if let Some(GatewayRecord { name, is_leaving: Some(false), .. }) = ended {
-            self.vanished_gateways.insert(name, now + VANISHED_MAX_AGE);
+        if let Some(GatewayRecord { name, is_leaving: Some(is_leaving), .. }) = ended {
+            self.vanished_gateways.insert(name, if is_leaving { now } else { now + VANISHED_MAX_AGE });
         }
-        self.vanished_gateways.retain(|name, until| !self.live_gateways.contains_key(name) && now < *until);
+        self.vanished_gateways
+            .retain(|name, until| !self.live_gateways.contains_key(name) && now < *until + MAX_RECORD_LAG);
     }
 
     /// Returns the other gateways that have left without a shutdown, each with the time for which it stays listed.

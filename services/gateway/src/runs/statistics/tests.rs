@@ -4,6 +4,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use flate2::read::GzDecoder;
 use judge::Verdict;
+use proto::shard::v1::{GatewayRecord, VanishedProcess};
 use tokio::time::advance;
 
 use super::curve::MAX_POINTS;
@@ -397,6 +398,23 @@ async fn several_gateways_date_a_hack_by_the_arrival_of_its_single_responses() {
             assert!((-5.0..0.9).contains(&steps_late), "{count} gateways: {steps_late}");
         }
     }
+}
+
+#[test]
+fn a_vanished_gateway_that_returns_and_shuts_down_is_not_learned_again() {
+    let record =
+        |name: &str, is_leaving| GatewayRecord { name: name.to_owned(), is_leaving, ..GatewayRecord::default() };
+    let vanished = VanishedProcess { name: "a".to_owned(), minutes_left: 50, ..VanishedProcess::default() };
+    let witness = GatewayRecord { vanished_gateways: vec![vanished], ..record("b", Some(false)) };
+
+    let mut peers = PeerShares::default();
+    peers.set_gateways([witness.clone()].into_iter(), None);
+    assert_eq!(peers.vanished_gateways().len(), 1);
+
+    peers.set_gateways([witness.clone(), record("a", Some(false))].into_iter(), None);
+    peers.set_gateways([witness.clone()].into_iter(), Some(record("a", Some(true))));
+    peers.set_gateways([witness].into_iter(), None);
+    assert_eq!(peers.vanished_gateways().len(), 0);
 }
 
 #[test]

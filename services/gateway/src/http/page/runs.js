@@ -10,12 +10,11 @@ const MAX_CURVE_WAIT_MS = 1500;
 // The chosen run's samples and gateways can change without its status.
 const REPORT_MAX_AGE_MS = 10000;
 
-let runs = []; // the rows of the usage that have a run
 let curveLoads = new Map(); // by the key of a shown run: its `report`, and the `status` that this was fetched for
 let drawnRuns = ""; // drawing them again would close their tooltips
 let isPressed = false; // drawing now would swallow the click
 
-const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name, pin: row.run_pin });
+const idOf = (row) => ({ model: row.model, tenant: row.tenant, run: row.run_name, pin: row.run_pin ?? "" });
 const keyOf = (id) => JSON.stringify([id.model, id.tenant, id.run, id.pin]);
 const rowOf = (id) => runs.find((row) => givenFields(id).every((field) => idOf(row)[field] === id[field]));
 const colourOf = (row) => curveLoads.get(keyOf(idOf(row)))?.colour;
@@ -74,7 +73,7 @@ async function fetchReport(row, load, isChosen) {
   if (load.isPending || (load.status === status && !isDue)) return;
 
   load.isPending = true;
-  const report = await get("api/run", idOf(row), AbortSignal.timeout(CURVE_TIMEOUT_MS))
+  const report = await get("api/run", queryOf(idOf(row)), AbortSignal.timeout(CURVE_TIMEOUT_MS))
     .then((response) => response.ok && response.json())
     .catch(() => null);
   load.isPending = false;

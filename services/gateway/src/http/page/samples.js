@@ -30,6 +30,7 @@ const DISAGREEMENT = "most disagreement with ";
 const winsAs = (group, isBeaten) =>
   group.spread > 0 && group.scored.every((it) => it.text === group.best.text || isBeaten(it));
 
+let runs = []; // the rows of the usage that have a run
 let keepsSamples = null; // null until the gateway has told
 let ownGateway = "";
 let view = newView(null);
@@ -57,6 +58,9 @@ function newView(run) {
 
 // === loading ===
 
+// A gateway of the last release refuses the parameter `pin`.
+const queryOf = (id) => ({ ...id, pin: runs.some((row) => row.run_pin) ? id.pin : undefined });
+
 function followSamples(counts) {
   view.counts = counts;
   const mayReplace = !view.revision || (!view.isReading && counts?.bytes < MAX_FOLLOWED_BYTES);
@@ -80,7 +84,7 @@ async function loadSamples() {
   const listArrived = () => [...arrived.values()].map((it) => (it.group ??= toGroup(it.rows, it.lines)));
   let listedAt = performance.now();
   try {
-    for await (const line of fetchLines("api/samples", { ...view.run, back_from: backFrom }, download)) {
+    for await (const line of fetchLines("api/samples", { ...queryOf(view.run), back_from: backFrom }, download)) {
       const row = JSON.parse(line),
         { rows = [], lines = [] } = arrived.get(row.sample.group) ?? {};
       arrived.set(row.sample.group, { rows: [...rows, row], lines: [...lines, line + "\n"] });
@@ -242,7 +246,8 @@ function describeSamples() {
     ? ` Too large for the setting samples.memory: ${counted(view.counts.too_large, "group")}.`
     : "";
   const none = view.run ? "None at this gateway. Samples end with the gateway that keeps them." : "No groups yet.";
-  if (!view.groups.length) return (view.download || (view.run && view.counts === undefined) ? "Loading." : none) + tooLarge;
+  if (!view.groups.length)
+    return (view.download || (view.run && view.counts === undefined) ? "Loading." : none) + tooLarge;
 
   const listed = (view.download ? "Loading more. So far " : "") + counted(view.listed.length, "sampled group");
   if (!view.period) return `${listed} of the whole run. Click a curve for those of that time.${tooLarge}`;

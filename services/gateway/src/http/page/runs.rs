@@ -11,6 +11,8 @@ use runtime::axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use runtime::axum::http::{HeaderMap, Uri};
 use runtime::axum::response::{IntoResponse as _, Response};
 use serde::{Deserialize, Serialize};
+use tokio::task::yield_now;
+use tokio_stream::StreamExt as _;
 
 use super::PageError;
 use crate::exchange::GatewayState;
@@ -83,7 +85,11 @@ pub(super) async fn samples(
         let samples = samples.clone();
         samples.ids(&run, query.back_from).into_iter().flat_map(move |id| samples.lines(&run, id))
     });
-    let body = Body::from_stream(tokio_stream::iter(lines.map(Ok::<_, Infallible>)));
+    // compressing all of them at once would keep this thread from other requests
+    let body = Body::from_stream(tokio_stream::iter(lines).then(|line| async move {
+        yield_now().await;
+        Ok::<_, Infallible>(line)
+    }));
     let headers = [(CONTENT_TYPE, "application/jsonl"), (CONTENT_DISPOSITION, "attachment; filename=samples.jsonl")];
     Ok((headers, body).into_response())
 }

@@ -15,6 +15,7 @@ use tonic::Status;
 use crate::support::assay::{CommandOutput, assay, command, jsonl, wait_until};
 use crate::support::fake_gateway::{Behaviour, FakeGateway, score_of};
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 /// Timeout for what commands and gateways do soon.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -230,6 +231,37 @@ fn unavailable_items_are_resent_until_the_retry_time_ends() {
     let expected =
         json!({ "id": 0, "scores": [null], "tokens": [0], "status": ["unavailable"], "errors": ["-:1: no replica"] });
     assert_eq!(lines(&call)[0], expected);
+}
+
+#[test]
+fn a_job_that_is_killed_while_it_retries_an_outage_loses_no_score() {
+    let work = Workdir::with_rows((0..40).map(|number| json!({ "id": number, "text": number.to_string() })));
+    let line = |fake: &FakeGateway| {
+        let [rows, out] = ["rows.jsonl", "out.jsonl"].map(|name| work.path(name).display().to_string());
+        // without the flag, the job would send a row to learn the fingerprint
+        format!("score --endpoint {} --mixed-versions --input {rows} --output {out}", fake.address)
+    };
+    work.run(&line(&FakeGateway::start(Behaviour::default())));
+    let complete = work.rows("out.jsonl");
+
+    // every second one of 30 rows has failed
+    let outage = json!({ "scores": [null], "tokens": [0], "status": ["unavailable"] });
+    let stored = (0..30).map(|number| if number % 2 == 0 { complete[number].clone() } else { outage.clone() });
+    work.write("out.jsonl.run", &work.manifest("out.jsonl").to_string());
+    work.write("out.jsonl", &jsonl(stored));
+
+    let stalling = FakeGateway::start(Behaviour { max_responses: 5, ..Behaviour::default() });
+    let mut job = command(&Vec::from_iter(line(&stalling).split(' '))).spawn().unwrap();
+    let copied = || std::fs::read_to_string(work.path("out.jsonl.retry")).unwrap_or_default().matches('\n').count();
+    wait_until("five rows are retried", WAIT_TIMEOUT, || copied() == 10);
+    job.kill().unwrap();
+    job.wait().unwrap();
+
+    let fake = FakeGateway::start(Behaviour::default());
+    work.run(&line(&fake));
+    assert_eq!(work.rows("out.jsonl"), complete);
+    assert_eq!(fake.recorded().responses, 10 + 10);
+    assert!(!work.path("out.jsonl.retry").exists());
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! file `<path>.run` if the format must have results only.
 
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, BufRead as _, BufReader, BufWriter, IsTerminal as _, Read, Seek as _, SeekFrom, Write as _};
 use std::path::{Path, PathBuf};
 
 use records::Writer;
@@ -109,6 +109,16 @@ impl ResultStore {
         Ok(())
     }
 
+    /// Appends `rest` to another store, and renames that to this one, also behind a link. New lines follow these.
+    pub(crate) fn replace_by(&mut self, mut other: Self, mut rest: impl Read) -> io::Result<()> {
+        io::copy(&mut rest, &mut other.writer)?;
+        other.flush()?;
+        other.writer.get_ref().sync_all()?;
+        fs::rename(&other.path, self.path.canonicalize()?)?;
+        self.writer = other.writer;
+        Ok(())
+    }
+
     fn truncate(&mut self, length: u64) -> io::Result<()> {
         self.writer.seek(SeekFrom::Start(length))?;
         self.writer.get_ref().set_len(length)
@@ -124,6 +134,11 @@ impl ResultStore {
             None => serde_json::to_writer(&mut self.writer, line)?,
         }
         self.writer.write_all(b"\n")
+    }
+
+    /// Appends lines that have their line ends.
+    pub(crate) fn append_lines(&mut self, lines: &[u8]) -> io::Result<()> {
+        self.writer.write_all(lines)
     }
 
     /// Writes the buffered lines to the file.

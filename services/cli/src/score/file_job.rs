@@ -256,7 +256,7 @@ impl JobFiles {
         let length = input.rows.map(|rows| (rows.end - rows.start) as u64).or(input.size());
         let progress =
             if self.writes_to_terminal { Progress::hidden() } else { Progress::new(length, connection.counters()) };
-        let rows = input.read_rows(scores.rows(), input.reader(&client), Arc::clone(read_progress))?;
+        let rows = input.read_rows(scores.wanted_rows()?, input.reader(&client), Arc::clone(read_progress))?;
 
         let mut sink = SinkWithProgress { scores, progress, read_progress, scored_text_bytes: 0, counts_rows };
         let start = Instant::now();

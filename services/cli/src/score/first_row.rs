@@ -2,6 +2,7 @@
 //!
 //! That takes a real call. Only a call starts a fleet that is scaled to zero, and learns why it has to wait.
 
+use std::iter;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
@@ -19,7 +20,7 @@ struct OutageSink {
 
 /// Scores the first row of the input files, and discards the result.
 pub(super) async fn wait_for_answer(input: &JobInput, client: Client, connection: &mut ScoreConnection) -> Result<()> {
-    let row = input.read_rows(0, input.reader(&client), Arc::default())?.take(1);
+    let row = input.read_rows(iter::once(true), input.reader(&client), Arc::default())?;
     let mut sink = OutageSink::default();
     connection.run(client, row, &mut sink).await.context("the job has not begun")?;
 

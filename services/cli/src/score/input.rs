@@ -174,13 +174,13 @@ impl JobInput {
         self.files().map(|_| self.metadata.iter().map(Metadata::len).sum())
     }
 
-    /// Returns the rows after the first `skipped_rows`. Reading them updates `progress`.
-    pub(super) fn read_rows(
+    /// Returns the rows for which `wanted` is true. Reading them updates `progress`.
+    pub(super) fn read_rows<W: Iterator<Item = bool> + Send>(
         &self,
-        skipped_rows: usize,
+        wanted: W,
         reader: RowReader,
         progress: Arc<ReadProgress>,
-    ) -> io::Result<impl Iterator<Item = JobRow<InputRow>> + Send + use<>> {
+    ) -> io::Result<impl Iterator<Item = JobRow<InputRow>> + Send + use<W>> {
         let names = reader.names.clone();
         let file_bytes = Arc::new(AtomicU64::new(0));
         let rows: Box<dyn Iterator<Item = Unparsed> + Send> = match &self.source {
@@ -195,7 +195,7 @@ impl JobInput {
         };
 
         let row_count = self.rows.map_or(usize::MAX, |rows| rows.end - rows.start);
-        Ok(rows.take(row_count).skip(skipped_rows).map(move |row| {
+        Ok(wanted.zip(rows.take(row_count)).filter(|(is_wanted, _)| *is_wanted).map(move |(_, row)| {
             progress.record_row(file_bytes.load(Ordering::Relaxed), row.bytes());
             let row = job::parse_row(row, &reader);
             progress.empty_responses.lock().count(&row.inputs);

@@ -1,8 +1,9 @@
 //! The output of `assay score`: one line for each row of the input, in the same order.
 //!
 //! While the file grows, a sidecar file has the [`ScoreHeader`] of its run. A run with the same header continues after
-//! the last complete line. An output that cannot grow line by line, such as Parquet or CSV, is made from a temporary file
-//! `<output>.answers` at the end. A [`ScoreManifest`] describes the finished file.
+//! the last complete line, once it has [retried](retry) the temporary failures. An output that cannot grow line by line,
+//! such as Parquet or CSV, is made from a temporary file `<output>.answers` at the end. A
+//! [`ScoreManifest`] describes the finished file.
 
 mod export;
 mod findings;
@@ -11,6 +12,7 @@ mod line;
 mod manifest;
 mod reader;
 mod results;
+mod retry;
 mod scored;
 mod set;
 mod totals;
@@ -31,6 +33,7 @@ use self::line::OutputLine;
 pub use self::manifest::{FinishedRun, ScoreManifest};
 pub use self::reader::{ScoreLine, ScoreLines};
 pub use self::results::{RowResults, is_reserved_name};
+use self::retry::Retry;
 pub use self::scored::{ScoredFile, StoredRow};
 pub use self::set::{FinishedFile, ScoreSet};
 use self::totals::{RunTotals, StoredCounts};
@@ -51,7 +54,9 @@ pub struct ScoreFile {
     store: ResultStore,
     with_input: bool,
     kind: Output,
-    /// The lines that an interrupted run has left.
+    /// The lines of an interrupted run that are scored again, until the last of them is.
+    retry: Option<Retry>,
+    /// The lines of that run that stay.
     resumed: RunTotals,
     /// The lines of this run.
     written: RunTotals,
@@ -93,6 +98,7 @@ impl ScoreFile {
             store,
             with_input,
             kind,
+            retry: None,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
             readers: Readers::default(),
@@ -140,6 +146,7 @@ impl ScoreFile {
         }
 
         self.store.clear()?;
+        retry::discard(self.store.path())?;
         self.readers = header.readers.clone();
         self.write_sidecar(header.clone())
     }
@@ -150,11 +157,18 @@ impl ScoreFile {
     }
 
     fn resume(&mut self) -> Result<()> {
+        retry::merge(&mut self.store)?;
+
         let path = self.store.path().to_owned();
+        let mut failed_rows = 0;
         let result = self.store.resume(|number, line| {
             let line = StoredCounts::parse(number, &line)?;
-            self.findings.count(&line.facts(), &format_args!("{}:{number}", self.path.display()));
-            self.resumed.count_stored_line(line);
+            if line.has_temporary_failure() {
+                failed_rows += 1;
+            } else {
+                self.findings.count(&line.facts(), &format_args!("{}:{number}", self.path.display()));
+                self.resumed.count_stored_line(line);
+            }
             Ok(())
         });
         if let Err(source) = result {
@@ -162,10 +176,33 @@ impl ScoreFile {
         }
 
         tracing::warn!("{} has the results of {} rows: resuming after them", path.display(), self.resumed.rows);
+        if failed_rows > 0 {
+            tracing::warn!("{failed_rows} more rows lack scores because of an outage or a timeout: scoring them again");
+            self.retry = Some(Retry::open(&path, failed_rows)?);
+        }
         Ok(())
     }
 
-    /// Returns the number of lines, including those of an interrupted run. The input must skip as many rows.
+    /// Tells for each row of the input if it must be scored, after [`begin`](Self::begin).
+    ///
+    /// # Errors
+    /// If the lines cannot be opened. If they cannot be read later, the iterator ends, and [`finish`](Self::finish) fails.
+    pub fn wanted_rows(&self) -> Result<impl Iterator<Item = bool> + Send + use<>> {
+        let mut pending = self.retry.as_ref().map_or(0, |retry| retry.pending);
+        let mut lines = if pending > 0 { Some(retry::read_lines(self.store.path())?) } else { None };
+        let stored_rows = self.rows() + pending;
+
+        Ok((0..).map_while(move |row| {
+            if pending == 0 {
+                return Some(row >= stored_rows);
+            }
+            let line: StoredCounts = serde_json::from_slice(&lines.as_mut()?.next()?.ok()?).ok()?;
+            pending -= usize::from(line.has_temporary_failure());
+            Some(line.has_temporary_failure())
+        }))
+    }
+
+    /// Returns the number of rows that are done, including those of an interrupted run.
     pub fn rows(&self) -> usize {
         self.resumed.rows + self.written.rows
     }
@@ -194,6 +231,10 @@ impl ScoreFile {
     /// # Errors
     /// If the output cannot be written, or the joined input has changed.
     pub fn finish(&self, joined_input: &JoinedInput) -> Result<()> {
+        if self.retry.is_some() {
+            return Err(Error::InputShrank);
+        }
+
         let store_path = self.store.path();
         if store_path != self.path {
             export::write_output(store_path, joined_input, &self.path)?;
@@ -325,13 +366,29 @@ impl RowSink for ScoreFile {
 
     fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
         let line = OutputLine::new(&row, self.kind);
-        self.written.count_row(&row.outcomes, line.first_error());
-        self.findings.count(&line.facts(), &row.tag.place);
-        self.store.append(&line).map_err(Error::writing(&self.path))
+        let kept = match &mut self.retry {
+            Some(retry) => retry.replace_next(&line, &row.outcomes),
+            None => self.store.append(&line).map(|()| None),
+        };
+
+        if let Some(kept) = kept.map_err(Error::writing(&self.path))? {
+            self.findings.count(&kept.facts(), &row.tag.place);
+            self.resumed.count_stored_line(kept);
+        } else {
+            self.findings.count(&line.facts(), &row.tag.place);
+            self.written.count_row(&row.outcomes, line.first_error());
+        }
+
+        if let Some(mut retry) = self.retry.take_if(|retry| retry.pending == 0) {
+            retry.copy.flush().map_err(Error::writing(&self.path))?;
+            retry::merge(&mut self.store)?;
+        }
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<()> {
-        self.store.flush().map_err(Error::writing(&self.path))
+        let store = self.retry.as_mut().map_or(&mut self.store, |retry| &mut retry.copy);
+        store.flush().map_err(Error::writing(&self.path))
     }
 }
 

@@ -41,6 +41,33 @@ fn failed_row(number: u64) -> ScoredRow<InputRow> {
     ScoredRow { tag, outcomes: vec![Err(client::ScoreFailure::invalid("bad"))] }
 }
 
+/// Returns a row whose conversations have these scores, or else an outage.
+fn row_with(scores: &[Option<f32>]) -> ScoredRow<InputRow> {
+    let outage =
+        client::ScoreFailure { status: proto::v1::Status::Unavailable, ..client::ScoreFailure::invalid("down") };
+    let mut outcomes = Vec::new();
+    for score in scores {
+        outcomes.push(score.map(|score| client::Score { score, ..Default::default() }).ok_or(outage.clone()));
+    }
+    ScoredRow { outcomes, ..failed_row(1) }
+}
+
+/// Begins a run, and passes it rows with these scores.
+fn run(folder: &TempDir, rows: &[&[Option<f32>]]) -> ScoreFile {
+    let mut file = open(folder);
+    file.begin(Some(&header()), &[]).unwrap();
+    for scores in rows {
+        file.accept(row_with(scores)).unwrap();
+    }
+    file.flush().unwrap();
+    file
+}
+
+fn stored_scores(folder: &TempDir) -> String {
+    let lines = ScoreLines::open(&folder.path().join("scores.jsonl")).unwrap();
+    lines.map(|line| line.unwrap().row().json_text("scores").unwrap().to_owned()).collect()
+}
+
 fn open(folder: &TempDir) -> ScoreFile {
     ScoreFile::open(&folder.path().join("scores.jsonl"), Output::Score, false).unwrap()
 }
@@ -171,6 +198,9 @@ fn an_output_with_a_temporary_failure_is_not_finished() {
         fs::write(folder.path().join("scores.jsonl.run"), serde_json::to_vec(&header()).unwrap()).unwrap();
         let mut file = open(&folder);
         file.begin(Some(&header()), &[]).unwrap();
+        if !is_finished {
+            file.accept(row_with(&[None])).unwrap();
+        }
         file.finish(&JoinedInput::default()).unwrap();
         file.write_manifest(header(), FinishedRun::default(), ScoreStats::default(), 512).unwrap();
 
@@ -193,4 +223,42 @@ fn the_readers_of_all_runs_and_gateways_outlast_further_interruptions() {
     rolled_back.begin(Some(&header()), &[]).unwrap();
     assert_eq!(rolled_back.rows(), 2);
     assert_eq!(rolled_back.total_stats(Duration::from_secs(1)).readers.to_string(), "0 and 4 and 5");
+}
+
+#[test]
+fn temporary_failures_are_scored_again_and_no_score_is_dropped() {
+    let folder = tempfile::tempdir().unwrap();
+    run(&folder, &[&[None], &[Some(2.0)], &[Some(3.0), None], &[None], &[Some(5.0)]]);
+
+    let wanted = Vec::from_iter(run(&folder, &[]).wanted_rows().unwrap().take(6));
+    assert_eq!(wanted, [true, false, true, true, false, true]);
+    let file = run(&folder, &[&[Some(1.0)], &[None, Some(3.5)], &[None], &[Some(6.0)]]);
+
+    assert_eq!(stored_scores(&folder), "[1.0][2.0][3.0,null][null][5.0][6.0]");
+    let stats = file.total_stats(Duration::from_secs(1));
+    assert_eq!((file.rows(), stats.conversations, stats.failed), (6, 5, 2));
+}
+
+#[test]
+fn a_copy_that_ends_at_any_byte_keeps_its_complete_lines_and_those_of_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, copy] = ["scores.jsonl", "scores.jsonl.retry"].map(|name| folder.path().join(name));
+    run(&folder, &[&[Some(1.0)], &[None], &[None], &[Some(4.0)]]);
+    run(&folder, &[&[Some(2.0)]]);
+    let [stored, copied] = [&store, &copy].map(|path| fs::read(path).unwrap());
+
+    for length in 0..=copied.len() {
+        fs::write(&store, &stored).unwrap();
+        fs::write(&copy, &copied[..length]).unwrap();
+        run(&folder, &[]);
+        let second = if length == copied.len() { "2.0" } else { "null" };
+        assert_eq!(stored_scores(&folder), format!("[1.0][{second}][null][4.0]"), "{length}");
+    }
+
+    // a run that starts over takes nothing from the copy
+    fs::write(&copy, &copied).unwrap();
+    fs::remove_file(&store).unwrap();
+    run(&folder, &[&[Some(7.0)]]);
+    run(&folder, &[]);
+    assert_eq!(stored_scores(&folder), "[7.0]");
 }

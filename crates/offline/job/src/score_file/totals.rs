@@ -53,10 +53,23 @@ impl StoredCounts {
         serde_json::from_slice(line).map_err(|error| io::Error::other(format!("line {number}: {error}")))
     }
 
+    pub(super) fn has_temporary_failure(&self) -> bool {
+        self.status.iter().any(|status| TEMPORARY_STATUSES.map(Status::word).contains(status))
+    }
+
+    /// Returns true if a conversation has a score here, and none among the outcomes of the same row.
+    pub(super) fn has_score_missing_from(&self, outcomes: &[ScoreOutcome]) -> bool {
+        self.status.iter().zip(outcomes).any(|(status, outcome)| is_scored(status) && outcome.is_err())
+    }
+
     pub(super) fn facts(&self) -> LineFacts<'_, String, Vec<String>> {
         let Self { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses, .. } = self;
         LineFacts { scores, part_scores, status, substitutes, substitute_reasons, unread, guesses }
     }
+}
+
+fn is_scored(status: &str) -> bool {
+    [Status::Ok, Status::Truncated].iter().any(|scored| scored.word() == status)
 }
 
 // === impl RunTotals ===
@@ -83,14 +96,13 @@ impl RunTotals {
 
     /// Counts a line that an earlier run has written.
     pub(super) fn count_stored_line(&mut self, line: StoredCounts) {
-        let scored_statuses = [Status::Ok, Status::Truncated].map(Status::word);
+        self.has_temporary_failure |= line.has_temporary_failure();
         for (status, tokens) in line.status.iter().zip(line.tokens) {
-            if scored_statuses.contains(status) {
+            if is_scored(status) {
                 self.stats.conversations += 1;
                 self.stats.input_tokens += u64::from(tokens);
             } else {
                 self.stats.failed += 1;
-                self.has_temporary_failure |= TEMPORARY_STATUSES.map(Status::word).contains(status);
                 self.has_too_long |= *status == Status::TooLong.word();
                 self.stats.low_mass += u64::from(*status == Status::LowMass.word());
                 self.stats.no_verdict += u64::from(*status == Status::NoVerdict.word());

@@ -59,6 +59,14 @@ pub enum Error {
         /// The reason.
         source: io::Error,
     },
+    /// An outage or a timeout has left a run without any score.
+    #[error("no row has got a score, so {} is not replaced; the first failure: {failure}", path.display())]
+    NoNewScore {
+        /// The existing output.
+        path: PathBuf,
+        /// The error of the first conversation.
+        failure: String,
+    },
     /// A score comes from another model than the stored ones.
     #[error("a new score has fingerprint {new}, but the existing scores have {stored}: they cannot be compared")]
     MixedFingerprints {

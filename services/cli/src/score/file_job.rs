@@ -1,5 +1,5 @@
 //! Runs a job that writes a score file, with a progress bar and a file of stats. Existing files are changed only after
-//! all checks have passed and the model is ready.
+//! all checks have passed, and existing scores only when there is a new one.
 
 use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal as _, Write as _};

@@ -54,6 +54,8 @@ pub struct ScoreFile {
     store: ResultStore,
     with_input: bool,
     kind: Output,
+    /// The start of a run that replaces an existing output, until it has a score.
+    postponed: Option<PostponedStart>,
     /// The lines of an interrupted run that are scored again, until the last of them is.
     retry: Option<Retry>,
     /// The lines of that run that stay.
@@ -65,6 +67,15 @@ pub struct ScoreFile {
     /// The findings of both. Set their fallback reward and ranges before [`begin`](Self::begin).
     pub findings: Findings,
 }
+
+/// The header and the lines of a run that has changed no file yet.
+struct PostponedStart {
+    header: Option<ScoreHeader>,
+    lines: Vec<u8>,
+}
+
+/// Maximum size of these lines. A run with more replaces the output although it has no score.
+const MAX_POSTPONED_BYTES: usize = 16 << 20;
 
 // === impl ScoreFile ===
 
@@ -98,6 +109,7 @@ impl ScoreFile {
             store,
             with_input,
             kind,
+            postponed: None,
             retry: None,
             resumed: RunTotals::default(),
             written: RunTotals::default(),
@@ -116,7 +128,7 @@ impl ScoreFile {
         self.store.is_resumable()
     }
 
-    /// Keeps the lines of an interrupted run with the same header, and clears any other contents.
+    /// Keeps the lines of an interrupted run with the same header. Any other contents stay until the first score.
     ///
     /// A run without a header neither resumes nor can be resumed. `earlier_fingerprints` are those that earlier releases
     /// gave to the same weights.
@@ -124,13 +136,9 @@ impl ScoreFile {
     /// # Errors
     /// If an interrupted run has another header or damaged lines.
     pub fn begin(&mut self, header: Option<&ScoreHeader>, earlier_fingerprints: &[String]) -> Result<()> {
-        let Some(header) = header else {
-            self.store.clear()?;
-            self.store.remove_sidecar();
-            return Ok(());
-        };
-
-        if let Some(stored_header) = interrupted_header(self.store.path())? {
+        if let Some(header) = header
+            && let Some(stored_header) = interrupted_header(self.store.path())?
+        {
             let is_upgraded = stored_header.fingerprint != header.fingerprint
                 || (stored_header.reward.is_none() && header.reward.is_some());
             self.readers = stored_header.all_readers();
@@ -145,10 +153,21 @@ impl ScoreFile {
             return self.resume();
         }
 
+        self.readers = header.map(|header| header.readers.clone()).unwrap_or_default();
+        self.postponed = Some(PostponedStart { header: header.cloned(), lines: Vec::new() });
+        if self.path.metadata().is_ok_and(|output| output.len() > 0) { Ok(()) } else { self.start() }
+    }
+
+    /// Replaces the contents of the store with those of the postponed start, if there is one.
+    fn start(&mut self) -> Result<()> {
+        let Some(PostponedStart { header, lines }) = self.postponed.take() else { return Ok(()) };
         self.store.clear()?;
         retry::discard(self.store.path())?;
-        self.readers = header.readers.clone();
-        self.write_sidecar(header.clone())
+        match header {
+            Some(header) => self.write_sidecar(header)?,
+            None => self.store.remove_sidecar(),
+        }
+        self.store.append_lines(&lines).and_then(|()| self.store.flush()).map_err(Error::writing(&self.path))
     }
 
     fn write_sidecar(&self, header: ScoreHeader) -> Result<()> {
@@ -229,11 +248,16 @@ impl ScoreFile {
     /// Each line also gets the columns of its row in `joined_input`.
     ///
     /// # Errors
-    /// If the output cannot be written, or the joined input has changed.
-    pub fn finish(&self, joined_input: &JoinedInput) -> Result<()> {
+    /// If the output cannot be written, the joined input has changed, or an outage has left no score to replace it with.
+    pub fn finish(&mut self, joined_input: &JoinedInput) -> Result<()> {
         if self.retry.is_some() {
             return Err(Error::InputShrank);
         }
+        if self.postponed.is_some() && self.written.has_temporary_failure {
+            let failure = self.first_failure().unwrap_or_default().to_owned();
+            return Err(Error::NoNewScore { path: self.path.clone(), failure });
+        }
+        self.start()?;
 
         let store_path = self.store.path();
         if store_path != self.path {
@@ -342,7 +366,8 @@ fn interrupted_header(store: &Path) -> io::Result<Option<ScoreHeader>> {
 impl Drop for ScoreFile {
     /// Removes the temporary file if the run has ended before its first line.
     fn drop(&mut self) {
-        let is_unused = self.store.path() != self.path && self.rows() == 0 && self.store.is_empty().unwrap_or(false);
+        let has_no_lines = self.rows() == 0 || self.postponed.is_some();
+        let is_unused = self.store.path() != self.path && has_no_lines && self.store.is_empty().unwrap_or(false);
         if is_unused {
             let _ = fs::remove_file(self.store.path());
             self.store.remove_sidecar();
@@ -356,6 +381,7 @@ impl RowSink for ScoreFile {
     fn record_readers(&mut self, readers: &Readers) -> Result<()> {
         if self.readers.merge(readers)
             && self.is_resumable()
+            && self.postponed.is_none()
             && let Some(header) = read_sidecar(self.store.path())
         {
             self.write_sidecar(header)?;
@@ -366,9 +392,19 @@ impl RowSink for ScoreFile {
 
     fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
         let line = OutputLine::new(&row, self.kind);
-        let kept = match &mut self.retry {
-            Some(retry) => retry.replace_next(&line, &row.outcomes),
-            None => self.store.append(&line).map(|()| None),
+        // a fallback reward needs no replica
+        let has_score = row.outcomes.iter().flatten().any(|score| !score.is_fallback);
+        if self.postponed.as_ref().is_some_and(|start| has_score || start.lines.len() > MAX_POSTPONED_BYTES) {
+            self.start()?;
+        }
+
+        let kept = if let Some(start) = &mut self.postponed {
+            start.lines.extend(serde_json::to_vec(&line)?.into_iter().chain([b'\n']));
+            Ok(None)
+        } else if let Some(retry) = &mut self.retry {
+            retry.replace_next(&line, &row.outcomes)
+        } else {
+            self.store.append(&line).map(|()| None)
         };
 
         if let Some(kept) = kept.map_err(Error::writing(&self.path))? {

@@ -129,9 +129,12 @@ fn a_run_with_another_header_is_refused_unless_only_the_kernels_differ() {
 fn a_run_without_a_header_starts_over_and_leaves_nothing_to_resume() {
     let folder = interrupted_run();
 
-    open(&folder).begin(None, &[]).unwrap();
+    let mut file = open(&folder);
+    file.begin(None, &[]).unwrap();
+    file.accept(row_with(&[Some(1.0)])).unwrap();
+    file.flush().unwrap();
 
-    assert_eq!(fs::read_to_string(folder.path().join("scores.jsonl")).unwrap(), "");
+    assert_eq!(stored_scores(&folder), "[1.0]");
     assert!(!folder.path().join("scores.jsonl.run").exists());
 }
 
@@ -261,4 +264,29 @@ fn a_copy_that_ends_at_any_byte_keeps_its_complete_lines_and_those_of_the_store(
     run(&folder, &[&[Some(7.0)]]);
     run(&folder, &[]);
     assert_eq!(stored_scores(&folder), "[7.0]");
+}
+
+#[test]
+fn a_finished_output_stays_until_there_is_a_new_score() {
+    for name in ["scores.jsonl", "scores.csv"] {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(name);
+        let finish = |rows: Vec<ScoredRow<InputRow>>| {
+            let mut file = ScoreFile::open(&path, Output::Score, false).unwrap();
+            file.begin(Some(&header()), &[]).unwrap();
+            rows.into_iter().try_for_each(|row| file.accept(row)).unwrap();
+            file.flush().unwrap();
+            file.finish(&JoinedInput::default()).map(|()| ScoreLines::open(&path).unwrap().count())
+        };
+        finish(vec![row_with(&[Some(1.0)])]).unwrap();
+        let finished = fs::read(&path).unwrap();
+
+        let error = finish(vec![failed_row(1), row_with(&[None])]).unwrap_err();
+        assert!(matches!(error, Error::NoNewScore { .. }), "{error}");
+        assert_eq!(fs::read(&path).unwrap(), finished);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+
+        assert_eq!(finish(vec![failed_row(1), row_with(&[None]), row_with(&[Some(2.0)])]).unwrap(), 3);
+        assert_eq!(finish(vec![failed_row(1), failed_row(2)]).unwrap(), 2);
+    }
 }

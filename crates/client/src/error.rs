@@ -77,7 +77,7 @@ pub enum Error {
         /// True if features are requested.
         wanted: bool,
     },
-    /// The gateway rejects the request, and so would any other.
+    /// The gateway rejects the request, and so would any other, or it has done so for too long.
     #[error("{endpoint}: {}", status_text(.status))]
     Refused {
         /// Endpoint of the gateway.

@@ -307,7 +307,13 @@ impl<T> Scores<T> {
             return Ok(());
         }
 
-        self.connector.handle_loss(endpoint, &status).await
+        match self.connector.handle_loss(endpoint, &status).await {
+            // the gateway is up, and its status has the reason, such as the pin of the key
+            Err(Error::Unreachable { endpoint, status, .. }) if active.gateway.connection.models().await.is_ok() => {
+                Err(Error::Refused { endpoint, status })
+            }
+            other => other,
+        }
     }
 
     /// Schedules a retry of an item, unless it is answered.

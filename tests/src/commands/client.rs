@@ -292,6 +292,11 @@ fn an_unreachable_gateway_or_a_refusal_ends_the_command_with_status_2() {
     assert!(!refused.stderr.contains("trying again"), "{}", refused.stderr);
     check_refused(refused, "not for you");
 
+    let refusal = Some(Status::unavailable("the key is pinned"));
+    let pinned = FakeGateway::start(Behaviour { call_refusal: refusal, ..Behaviour::default() });
+    let refused = score(&[&pinned], &["--timeout", "30s", "--retry-for", "1ms"], &numbered_lines(3));
+    check_refused(refused, ": the key is pinned\n");
+
     let empty = FakeGateway::start(Behaviour { ready_replicas: 0, silent: true, ..Behaviour::default() });
     check_refused(
         score(&[&empty], &["--retry-for", "500ms"], &numbered_lines(3)),

@@ -42,6 +42,8 @@ pub(crate) struct Behaviour {
     pub(crate) delay: Duration,
     /// The status with which streams are refused.
     pub(crate) stream_refusal: Option<Status>,
+    /// The status with which calls are refused.
+    pub(crate) call_refusal: Option<Status>,
     /// Number of ready replicas of each model.
     pub(crate) ready_replicas: u32,
     /// The served models.
@@ -101,6 +103,7 @@ impl Default for Behaviour {
             queue_full_calls: 0,
             delay: Duration::ZERO,
             stream_refusal: None,
+            call_refusal: None,
             ready_replicas: 1,
             models: vec!["fake"],
             max_message_bytes: 0,
@@ -297,6 +300,10 @@ impl RewardService for Service {
             }
             behaviour.clone()
         };
+
+        if let Some(status) = behaviour.call_refusal {
+            return Err(status);
+        }
 
         tokio::time::sleep(behaviour.delay).await;
         let items = request.into_inner().items.iter().map(results).collect();

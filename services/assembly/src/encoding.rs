@@ -24,6 +24,8 @@ pub(crate) struct ModelEncoding {
 const NORMALIZATION: &str = "mean and std";
 /// The property that gateways learn from replicas, and not from their files.
 const OUTPUTS: &str = "outputs";
+/// The property that an adapter with its own embedding changes if it is merged.
+const VOCABULARY: &str = "vocab_size";
 /// Number of digits of a property's digest. The record of a model has little room.
 const PROPERTY_DIGITS: usize = 16;
 
@@ -36,7 +38,7 @@ impl ModelEncoding {
         let config = &variant.config;
         let mut values = vec![
             ("model_type", config.backbone.name().to_owned()),
-            ("vocab_size", config.vocab.to_string()),
+            (VOCABULARY, config.vocab.to_string()),
             ("max_position_embeddings", config.max_positions.to_string()),
             (OUTPUTS, json!([config.outputs(), config.output_names()]).to_string()),
             ("architectures", model.pools_tokens().to_string()),
@@ -67,6 +69,11 @@ impl ModelEncoding {
     /// Returns the digest of the template for tools, if that is a file of its own.
     pub(crate) fn tool_template(&self) -> Option<Digest> {
         Digest::parse(&self.known.tool_template_digest)
+    }
+
+    /// Returns true if the vocabulary has this number of tokens.
+    pub(crate) fn has_vocabulary(&self, tokens: usize) -> bool {
+        hash_values(vec![(VOCABULARY, tokens.to_string())]).iter().all(|size| self.known.properties.contains(size))
     }
 
     /// Returns all properties. The first call builds the tokenizer.
@@ -103,7 +110,7 @@ impl ModelEncoding {
             // The files are the same, except those of an adapter. One without a normalization takes the served one.
             let has_normalization = version.known.properties.iter().any(|property| property.name == NORMALIZATION);
             let mut names = differing_names(&self.known, &version.known);
-            names.retain(|name| *name == NORMALIZATION && has_normalization);
+            names.retain(|name| *name == VOCABULARY || (*name == NORMALIZATION && has_normalization));
             names
         } else {
             differing_names(self.complete()?, version.complete()?)

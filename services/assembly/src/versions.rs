@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use checkpoint::{Checkpoint, CheckpointSource, Coverage, FileStamps, HUB_PREFIX, HubOptions};
 use generations::{ModelRecord, WeightsContent, WeightsSource, find_content, is_edited};
-use model::{AdapterMode, Compute, Device, Output};
+use model::{AdapterMode, Compute, Output};
 use proto::shard::v1::ServedEncoding;
 use shard::{HostOptions, HostedModel, SourceDigests, VersionFiles, WorkerOptions};
 
@@ -221,8 +221,8 @@ impl VersionOpener {
         if base == self.spec.source { Ok(()) } else { self.replica.permitted_sources.check(&base) }
     }
 
-    /// Opens a version with its adapter beside the base, so that versions share the base's memory. GPUs merge an adapter
-    /// that cannot be computed there, such as one with its own embedding.
+    /// Opens a version with its adapter beside the base, so that versions share the base's memory. An adapter is merged if
+    /// it cannot be computed there, or if the served vocabulary has tokens that the base lacks, such as a pad token.
     fn open_model(&self, weights: &WeightsSource, content: Option<&WeightsContent>) -> Result<OpenModel> {
         let open_spec = |spec| {
             let version = open_checked(spec, &self.hub, Purpose::Compute, |version| self.check_base(weights, version))?;
@@ -230,13 +230,16 @@ impl VersionOpener {
         };
         let unmerged = at_commit(self.spec.for_version(weights, false), content);
         let merged = at_commit(self.spec.for_version(weights, true), content);
-        if merged == unmerged || self.replica.computes.iter().all(|compute| compute.device == Device::Cpu) {
+        if merged == unmerged {
             return open_spec(&unmerged);
         }
 
         // first, so that a failed download is an error, and does not decide how this replica computes the version
         let merged = open_spec(&merged)?;
-        let shares_base = |version: &OpenModel| model::check_unmerged(&version.main.config, &version.weights()).is_ok();
+        let shares_base = |version: &OpenModel| {
+            self.encoding.as_ref().is_none_or(|served| served.has_vocabulary(version.main.config.vocab))
+                && model::check_unmerged(&version.main.config, &version.weights()).is_ok()
+        };
         Ok(open_spec(&unmerged).ok().filter(shares_base).unwrap_or(merged))
     }
 }

@@ -226,6 +226,30 @@ fn a_config_beside_an_adapter_has_the_settings_of_its_trainer() {
 }
 
 #[test]
+fn the_next_checkpoint_of_a_run_with_an_added_token_is_loaded() {
+    let mut embedding = read_tensors(&golden("qwen3").join(WEIGHTS)).remove("model.embed_tokens.weight").unwrap();
+    embedding.data.extend_from_within(..embedding.data.len() / embedding.shape[0]);
+    embedding.shape[0] += 1;
+    let [first, second] = [1, 2].map(|step| {
+        qwen_lora().edit_tensors(ADAPTER_WEIGHTS, |tensors| {
+            tensors.insert("base_model.model.model.embed_tokens.weight".to_owned(), embedding.clone());
+            tensors.insert(HEAD.to_owned(), StoredTensor::sines(&tensors[HEAD].shape, step, 1.0));
+        })
+    });
+    let server = UpServer::start(&golden("qwen3"), &["--adapter", first.path_str()]);
+    let load = |adapter: &ModelFolder| {
+        assay(&["models", "load", "--adapter", adapter.path_str(), "--promote", "--endpoint", &server.endpoint], b"")
+    };
+
+    let loaded = load(&second);
+    assert_eq!(loaded.status, Some(0), "{}", loaded.stderr);
+    assert_eq!(served_score(&server, ""), second.score(&[]));
+
+    let without_token = load(&qwen_lora());
+    assert!(without_token.stderr.contains("(vocab_size)"), "{}", without_token.stderr);
+}
+
+#[test]
 fn whole_tensors_of_an_adapter_replace_those_of_the_base() {
     let stored = read_tensors(&golden("qwen3").join(WEIGHTS));
     let mut embedding = stored["model.embed_tokens.weight"].clone();

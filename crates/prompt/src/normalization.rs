@@ -18,6 +18,12 @@ impl Normalization {
         (mean.is_finite() && deviation.is_finite() && deviation > 0.0).then_some(Self { mean, deviation })
     }
 
+    /// Parses the JSON `[mean, std]`. Returns `None` for any other text.
+    pub fn from_json(text: &str) -> Option<Self> {
+        let [mean, deviation] = serde_json::from_str(text).ok()?;
+        Self::new(mean, deviation)
+    }
+
     /// Returns (score - mean) / deviation.
     pub fn apply(&self, score: f32) -> f32 {
         ((f64::from(score) - self.mean) / self.deviation) as f32

@@ -13,6 +13,8 @@ pub struct Fingerprints {
     pub digest: Option<String>,
     /// True if the model has no reward head, and only its adapters have scores.
     pub is_only_a_base: bool,
+    /// The JSON `[mean, std]` of the model's scores, or `null`; empty if the replica does not tell it.
+    pub normalization: String,
     /// The fingerprint of each adapter, by name.
     pub adapters: BTreeMap<Arc<str>, Arc<str>>,
     /// For each of these fingerprints, those that the previous version of the kernels gave to the same weights.

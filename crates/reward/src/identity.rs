@@ -75,7 +75,7 @@ impl RewardIdentity {
             .with_options(options)
             .with(READER, &conversation::READER_VERSION.to_string())
             .with(JUDGE, judge.unwrap_or_default())
-            .with(NORMALIZATION, &normalization.unwrap_or_default())
+            .with_normalization(&normalization.unwrap_or_default())
     }
 
     /// Returns the identity of a served reward; None if its gateway has not seen a replica yet.
@@ -89,6 +89,12 @@ impl RewardIdentity {
     pub fn with_weights(mut self, fingerprint: &str) -> Self {
         self.part_models().for_each(|model| model.fingerprint = None);
         self.with(FINGERPRINT, fingerprint)
+    }
+
+    /// Sets the mean and the standard deviation of the scores.
+    #[must_use]
+    pub fn with_normalization(self, normalization: &str) -> Self {
+        self.with(NORMALIZATION, normalization)
     }
 
     /// Adds the formula of a reward with several parts.

@@ -20,7 +20,7 @@ pub(crate) struct ModelEncoding {
     complete: OnceLock<Result<ServedEncoding, String>>,
 }
 
-/// The property with which gateways normalize scores. Only models that have it list it.
+/// The property with which gateways normalize scores. Only models that have it list it. Replicas tell its value.
 const NORMALIZATION: &str = "mean and std";
 /// The property that gateways learn from replicas, and not from their files.
 const OUTPUTS: &str = "outputs";
@@ -91,7 +91,8 @@ impl ModelEncoding {
     pub(crate) fn check_substitute_for(&self, lost: &ServedEncoding) -> Result<()> {
         let own = self.complete()?;
         let mut differences = [differing_names(lost, own), differing_names(own, lost)].concat();
-        differences.retain(|name| *name != OUTPUTS);
+        let both_normalize = has_normalization(own) && has_normalization(lost);
+        differences.retain(|name| *name != OUTPUTS && !(*name == NORMALIZATION && both_normalize));
         differences.sort_unstable();
         differences.dedup();
         if differences.is_empty() && own.tool_template_digest != lost.tool_template_digest {
@@ -104,19 +105,21 @@ impl ModelEncoding {
         Err(Error::Settings(format!("it is read by other rules ({})", differences.join(", "))))
     }
 
-    /// Checks that gateways with this encoding can use a version.
-    pub(crate) fn check_version(&self, version: &Self) -> Result<()> {
-        let differences = if version.known.rules_digest == self.known.rules_digest {
-            // The files are the same, except those of an adapter. One without a normalization takes the served one.
-            let has_normalization = version.known.properties.iter().any(|property| property.name == NORMALIZATION);
+    /// Checks that gateways with this encoding can use a version. Returns true if they must take its normalization
+    /// from its replicas.
+    pub(crate) fn check_version(&self, version: &Self) -> Result<bool> {
+        let mut differences = if version.known.rules_digest == self.known.rules_digest {
+            // The files are the same, except those of an adapter. The last release serves one without a normalization.
             let mut names = differing_names(&self.known, &version.known);
-            names.retain(|name| *name == VOCABULARY || (*name == NORMALIZATION && has_normalization));
+            names.retain(|name| *name == VOCABULARY || (*name == NORMALIZATION && has_normalization(&version.known)));
             names
         } else {
             differing_names(self.complete()?, version.complete()?)
         };
+        let has_other_normalization = differences.contains(&NORMALIZATION);
+        differences.retain(|name| *name != NORMALIZATION);
         if differences.is_empty() {
-            return Ok(());
+            return Ok(has_other_normalization);
         }
 
         Err(Error::Settings(format!(
@@ -125,6 +128,10 @@ impl ModelEncoding {
             differences.join(", ")
         )))
     }
+}
+
+fn has_normalization(encoding: &ServedEncoding) -> bool {
+    encoding.properties.iter().any(|property| property.name == NORMALIZATION)
 }
 
 fn hash_values(values: Vec<(&str, String)>) -> Vec<EncodingProperty> {

@@ -197,6 +197,7 @@ impl<'a> Fingerprinter<'a> {
         let mut fingerprints = Fingerprints { digest: Some(digest.clone()), is_only_a_base, ..Fingerprints::default() };
 
         let unnamed = model.default_variant();
+        fingerprints.normalization = unnamed.normalization().unwrap_or_default().to_string();
         let unnamed_inputs = self.inputs(unnamed)?;
         fingerprints.model = fingerprints.add(variant_fingerprint(&unnamed_inputs), earlier(unnamed, &unnamed_inputs)?);
         for (name, variant) in model.named_variants() {

@@ -161,6 +161,7 @@ pub(crate) fn worker_options(model: &OpenModel, replica: &ReplicaSpec) -> Result
             sampled: Some(model.sampled_identity(&replica.computes, replica.world_size)?),
         },
         text_digest,
+        has_other_normalization: false,
         tool_template_digest: model.tool_template_digest(),
         adapter_rules: model.adapter_rules(),
         step_tokens: replica.step_tokens,

@@ -167,13 +167,15 @@ impl VersionOpener {
         let mut version = self.open_model(weights, content)?;
         if content.is_none() && !weights.is_configured() {
             version.default_variant().checkpoint.check_no_matrix_is_zero()?;
+            self.check_normalization(&version)?;
             if let Some(model) = &weights.model {
                 checkpoint::check_one_set_of_weights(Path::new(model))?;
             }
         }
+        let mut has_other_normalization = false;
         if let Some(encoding) = &self.encoding {
             apply_tool_template(encoding, &mut version)?;
-            encoding.check_version(&ModelEncoding::read(&version)?)?;
+            has_other_normalization = encoding.check_version(&ModelEncoding::read(&version)?)?;
         }
 
         let mut options = if weights.is_configured() {
@@ -187,7 +189,19 @@ impl VersionOpener {
         }
 
         stamps.check_unchanged()?;
-        Ok(options)
+        Ok(WorkerOptions { has_other_normalization, ..options })
+    }
+
+    /// Refuses a version whose promotion would fail every call to a reward that normalizes.
+    fn check_normalization(&self, version: &OpenModel) -> Result<()> {
+        let mut rewards = self.replica.rewards.iter();
+        match rewards.find(|reward| reward.options.normalize == Some(true) && reward.adapter.is_none()) {
+            Some(reward) if version.default_variant().normalization().is_none() => Err(Error::Settings(format!(
+                "it has no mean and std, with which {} normalizes its scores: add them to its config.json",
+                reward.name
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the digests of the files at a source; None if weights would have to be downloaded.

@@ -141,17 +141,6 @@ fn a_chosen_head_holds_for_the_named_adapters_of_its_kind() {
 }
 
 #[test]
-fn a_version_with_another_normalization_is_refused() {
-    let evaluated = |mean: f64| qwen_lora().write("config.json", json!({"mean": mean, "std": 2.0}).to_string());
-    let served = evaluated(1.0);
-    let other = evaluated(-3.0);
-    let server = UpServer::start(served.path(), &[]);
-    let load = assay(&["models", "load", "--adapter", other.path_str(), "--endpoint", &server.endpoint], b"");
-
-    assert!(load.status != Some(0) && load.stderr.contains("(mean and std)"), "{}", load.stderr);
-}
-
-#[test]
 fn the_rotary_embedding_of_an_adapters_config_replaces_that_of_the_base_in_both_spellings() {
     let older = json!({"rope_parameters": null, "rope_theta": 1e6, "rope_scaling": null});
     let base = ModelFolder::copy_golden("qwen3").set("config.json", &older);

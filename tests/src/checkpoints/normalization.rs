@@ -9,8 +9,10 @@ use tests::golden;
 
 use crate::support::assay::{assay, golden_rows, messages, score};
 use crate::support::features::FEATURE_FLAGS;
+use crate::support::folder::{ModelFolder, question};
 use crate::support::http::post;
 use crate::support::up::UpServer;
+use crate::support::workdir::Workdir;
 
 const MODEL: &str = "qwen3";
 const MEAN: f64 = -0.75;
@@ -84,4 +86,44 @@ fn the_normalization_of_a_base_does_not_apply_to_an_adapter() {
 
     let refused = assay(&["score", "--normalize", "--model", model, "--adapter", adapter], input.as_bytes());
     assert!(refused.status == Some(2) && refused.stderr.contains("has no mean and std"), "{}", refused.stderr);
+}
+
+#[test]
+fn each_generation_is_normalized_with_its_own_mean_and_std() {
+    let statistics = json!({"mean": 0.141_592_653_589_793_27, "std": 1.874_321_987_654_321_3});
+    let first = evaluated();
+    let whole = ModelFolder::copy_golden(MODEL).set("config.json", &statistics);
+    let plain = ModelFolder::adapter("qwen3-lora", first.path());
+    let adapter = ModelFolder::adapter("qwen3-lora", first.path()).write("config.json", statistics.to_string());
+    let work = Workdir::with_rows([]);
+    work.write("rows.jsonl", &question());
+    let server = work.serve(first.path().to_str().unwrap());
+    let remote = format!("--endpoint {}", server.endpoint);
+    let normalized = |source: &str| {
+        work.run(&format!("score {source} --normalize --input rows.jsonl --output out.jsonl"));
+        (work.rows("out.jsonl")[0]["scores"][0].as_f64().unwrap(), work.manifest("out.jsonl")["reward"].clone())
+    };
+    let before = normalized(&remote);
+
+    work.run(&format!("models load --adapter {} --promote {remote}", adapter.path_str()));
+    assert!((normalized(&remote).0 - normalized(adapter.path_str()).0).abs() < 1e-4);
+
+    work.run(&format!("models load --adapter {} --promote {remote}", plain.path_str()));
+    work.check(&format!("score {remote} --normalize --input rows.jsonl"), 1, "has no mean and std");
+    work.run(&format!("score {remote} --input rows.jsonl"));
+
+    work.run(&format!("models load {} --promote {remote}", whole.path_str()));
+    assert_eq!(normalized(&remote), normalized(whole.path_str()));
+    assert_ne!(normalized(&remote).0, before.0);
+}
+
+#[test]
+fn a_reward_that_normalizes_takes_no_weights_without_mean_and_std() {
+    let first = evaluated();
+    let work = Workdir::with_rows([]);
+    work.write("scaled.toml", &format!("model = '{}'\nnormalize = true", first.path().display()));
+    let server = work.serve("--reward scaled.toml");
+
+    let load = format!("models load {} --endpoint {}", golden(MODEL).display(), server.endpoint);
+    work.check(&load, 2, "it has no mean and std, with which scaled normalizes");
 }

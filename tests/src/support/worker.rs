@@ -78,6 +78,7 @@ pub(crate) fn options(ranks: std::ops::Range<usize>, world_size: usize) -> Worke
         numerics: "n".to_owned(),
         files: shard::OpenedFiles { text_digest: "t".to_owned(), ..shard::OpenedFiles::default() },
         text_digest: "t".to_owned(),
+        has_other_normalization: false,
         tool_template_digest: String::new(),
         adapter_rules: BTreeMap::new(),
         step_tokens: STEP_TOKENS,

@@ -44,6 +44,7 @@ pub(super) async fn inspect(deployment: &Deployment) -> Vec<Finding> {
                 tool_template_digest: Some(model.tool_template_digest()),
                 adapter_rules: model.adapter_rules().into_iter().collect(),
                 promoted: None,
+                reads_normalization: true,
                 leader: leader.holder.number().to_be_bytes().to_vec(),
             };
 

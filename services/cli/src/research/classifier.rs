@@ -9,7 +9,7 @@ use prompt::{Padding, Sources};
 
 use super::backbone_args::BackboneSpec;
 
-/// Fields of a head that stay with its rules, because gateways normalize all generations of a model alike.
+/// Fields of a head that stay with its rules, so that a server that normalizes can load the result.
 const NORMALIZATION_FIELDS: [&str; 2] = ["mean", "std"];
 
 /// The field that names a model's own Python code. A new model has none of these files.

@@ -32,6 +32,7 @@ pub(super) fn encode_request(outgoing: Outgoing) -> wire::AttachRequest {
 pub(super) fn decode_version(welcome: &wire::ReplicaWelcome) -> (Version, Fingerprints) {
     let digest = welcome.digest.clone();
     let mut fingerprints = Fingerprints { digest, is_only_a_base: welcome.is_only_a_base, ..Fingerprints::default() };
+    fingerprints.normalization.clone_from(&welcome.normalization);
     fingerprints.model = fingerprints.add(welcome.model_fingerprint.clone(), welcome.earlier_fingerprints.clone());
     for wire::Adapter { name, fingerprint, earlier_fingerprints } in welcome.adapters.iter().cloned() {
         let fingerprint = fingerprints.add(fingerprint, earlier_fingerprints);
@@ -55,6 +56,7 @@ pub(super) fn encode_version(version: &Version, fingerprints: &Fingerprints) -> 
         adapters: adapters.collect(),
         digest: fingerprints.digest.clone(),
         is_only_a_base: fingerprints.is_only_a_base,
+        normalization: fingerprints.normalization.clone(),
         ..wire::ReplicaWelcome::default()
     }
 }

@@ -116,6 +116,7 @@ impl Dialer {
             tool_template_digest: Some(self.tool_template_digest.clone()),
             adapter_rules: self.adapter_rules.clone(),
             promoted: Some(promoted.unwrap_or_default()),
+            reads_normalization: true,
             leader: leader.incarnation.to_be_bytes().to_vec(),
         });
         let hello = tokio_stream::once(AttachRequest { message: Some(hello) });

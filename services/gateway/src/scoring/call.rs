@@ -27,7 +27,7 @@ use super::draft::{FinishedDraft, weights_of};
 use super::input::{RewardMember, ScoreInput};
 use super::lane::CallLane;
 use super::model::Model;
-use super::model_options::{ModelOptions, steps_need_scores};
+use super::model_options::{ModelOptions, require_normalization, steps_need_scores};
 use super::named_reward::Scoring;
 use super::options::CallOptions;
 use super::readout::check_offered;
@@ -134,8 +134,11 @@ impl ScoringService {
         record_readings(&owner, &answers);
 
         discarded.into_iter().for_each(|score| score.restore(&mut answers));
-        if let Some(ModelOptions { normalization: Some(normalization), .. }) = options.single() {
-            normalize(&mut answers, normalization, options.missing);
+        if let Some(ModelOptions { is_normalized: true, model, kind, .. }) = options.single()
+            && let Some(score) = answers.iter().flatten().find_map(|answer| answer.result.as_ref().ok())
+        {
+            let normalization = require_normalization(model.normalization_of(&score.fingerprints), *kind)?;
+            normalize(&mut answers, &normalization, options.missing);
         }
 
         let mut warnings = reward.stale_calibrations();

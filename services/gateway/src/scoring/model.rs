@@ -7,6 +7,7 @@ use conversation::MessageOptions;
 use dispatch::{Serving, Version};
 use prompt::{Encoder, Normalization};
 use proto::v1::ProblemCode;
+use protocol::Fingerprints;
 use reward::{Reward, RewardIdentity, RewardOptions};
 
 use super::backend::Backend;
@@ -30,7 +31,7 @@ pub(crate) struct Model {
     pub(super) identity: RewardIdentity,
     pub(crate) encoder: Arc<Encoder>,
     pub(crate) scorer: Scorer,
-    /// The mean and the deviation of its scores. Those of a base do not hold for an adapter.
+    /// The mean and the deviation in the gateway's files. Those of a base do not hold for an adapter.
     pub(crate) normalization: Option<Normalization>,
     pub(crate) lengths: LengthLimits,
 }
@@ -90,6 +91,14 @@ impl Model {
     /// Returns the version of the weights that is served now.
     pub(super) fn served_version(&self) -> Option<Version> {
         self.backend.runner.serving().version_of(&self.adapter)
+    }
+
+    /// Returns the mean and the deviation of the scores of a replica with these fingerprints. A named adapter has the
+    /// same ones in all generations.
+    pub(super) fn normalization_of(&self, weights: &Fingerprints) -> Option<Normalization> {
+        let own = self.normalization?;
+        let is_told = self.adapter.is_empty() && !weights.normalization.is_empty();
+        if is_told { Normalization::from_json(&weights.normalization) } else { Some(own) }
     }
 
     /// Returns the generation that clients see for its scores. One that only adds another adapter has not changed them.

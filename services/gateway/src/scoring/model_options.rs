@@ -23,8 +23,8 @@ pub(super) struct ModelOptions {
     /// Without a `max_length`, the limit is what the replicas hold.
     pub(super) encoding: prompt::Options,
     pub(super) kind: ReadoutKind,
-    /// The normalization of scores, if the caller wants it.
-    pub(super) normalization: Option<Normalization>,
+    /// True if the caller wants normalized scores.
+    pub(super) is_normalized: bool,
     /// Positions at which scores are read in addition to that of the whole conversation.
     pub(super) steps: Steps,
     /// The generation to score with, whether or not it is served.
@@ -53,6 +53,10 @@ impl ModelOptions {
         if let Some(length) = options.max_length {
             check_max_length(model, length)?;
         }
+        let is_normalized = options.normalize == Some(true);
+        if is_normalized {
+            require_normalization(model.normalization, kind)?;
+        }
 
         Ok(Self {
             model: Arc::clone(model),
@@ -63,7 +67,7 @@ impl ModelOptions {
                 ..prompt::Options::default()
             },
             kind,
-            normalization: if options.normalize == Some(true) { Some(normalization(model, kind)?) } else { None },
+            is_normalized,
             steps: if kind == ReadoutKind::Features { Steps::None } else { model.encoder.pooling().steps() },
             generation: None,
             pinned_generation: None,
@@ -92,7 +96,7 @@ impl ModelOptions {
             steps: &self.steps,
             can_read_steps: model.backend.kind != ReplicaKind::Engine,
             reasons: self.scorer().critique_rule().is_some(),
-            is_normalized: self.normalization.is_some(),
+            is_normalized: self.is_normalized,
             wants_token_texts: self.wants_token_texts,
             cache_tenant,
             meter,
@@ -176,12 +180,16 @@ impl ModelOptions {
     }
 }
 
-fn normalization(model: &Model, kind: ReadoutKind) -> Result<Normalization, Problem> {
+/// Returns the normalization of a model, or the error for a call that cannot have it.
+pub(super) fn require_normalization(
+    normalization: Option<Normalization>,
+    kind: ReadoutKind,
+) -> Result<Normalization, Problem> {
     if kind == ReadoutKind::Features {
         return Err(Problem::bad_request("normalize", "only scores can be normalized, not features"));
     }
     let message = "the model's config.json has no mean and std: omit this option to get raw scores";
-    model.normalization.ok_or_else(|| Problem::bad_request("normalize", message))
+    normalization.ok_or_else(|| Problem::bad_request("normalize", message))
 }
 
 /// Checks the length that a call names.

@@ -30,6 +30,7 @@ pub(super) struct Lobby {
     files: OpenedFiles,
     /// The digests of the served model and of this version: a gateway may have been started with either.
     text_digests: [String; 2],
+    has_other_normalization: bool,
     tool_template_digest: String,
     adapter_rules: BTreeMap<String, String>,
     ranks: u32,
@@ -113,6 +114,7 @@ impl Lobby {
             fingerprints: options.fingerprints.clone(),
             files: options.files.clone(),
             text_digests: [options.text_digest.clone(), options.files.text_digest.clone()],
+            has_other_normalization: options.has_other_normalization,
             tool_template_digest: options.tool_template_digest.clone(),
             adapter_rules: options.adapter_rules.clone(),
             ranks: options.ranks.world_size as u32,
@@ -178,6 +180,7 @@ impl Lobby {
             outputs: self.outputs,
             model_fingerprint: self.fingerprints.model.to_string(),
             digest: self.fingerprints.digest.clone(),
+            normalization: self.fingerprints.normalization.clone(),
             is_only_a_base: self.fingerprints.is_only_a_base,
             adapters: adapters.map(|name| self.describe_adapter(name)).collect(),
             output_names: self.output_names.clone(),
@@ -282,6 +285,12 @@ impl Lobby {
                  the same model",
                 hello.gateway
             )));
+        }
+
+        if self.has_other_normalization && !hello.reads_normalization {
+            return Err(Status::failed_precondition(
+                "the gateway would apply another model's mean and std: upgrade it",
+            ));
         }
 
         let epoch = hello.epoch;

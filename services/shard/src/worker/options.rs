@@ -39,6 +39,8 @@ pub struct WorkerOptions {
     pub files: OpenedFiles,
     /// A digest of config, tokenizer and chat template. Gateways must have the same one, or that of `files`.
     pub text_digest: String,
+    /// True if its mean and std are not those in the files of the gateways.
+    pub has_other_normalization: bool,
     /// A digest of the template for tools; empty if there is none. Gateways that render tools must have the same one.
     pub tool_template_digest: String,
     /// For each adapter that is not encoded like the model, a digest of its rules. Gateways must have the same one to

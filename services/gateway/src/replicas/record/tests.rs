@@ -117,6 +117,7 @@ fn check_stored_hold(version: &str) {
 fn a_hold_keeps_all_fingerprints_of_its_loaded_versions() {
     let mut fingerprints = protocol::Fingerprints { digest: Some("files".to_owned()), ..Default::default() };
     fingerprints.model = fingerprints.add("model".to_owned(), vec!["earlier model".to_owned()]);
+    fingerprints.normalization = "[0.5,2.0]".to_owned();
     let of_adapter = fingerprints.add("adapter".to_owned(), vec!["earlier adapter".to_owned()]);
     fingerprints.adapters.insert("math".into(), of_adapter);
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use dispatch::Version;
 use parking_lot::Mutex;
+use prompt::Normalization;
 use proto::v1::ReplicaKind;
 use reward::{Check, Combination, Reward, RewardIdentity, RewardKind, RewardOptions, RewardPart};
 
@@ -48,6 +49,8 @@ pub(crate) struct NamedReward {
 struct CallDigest {
     options: RewardOptions,
     weights: Vec<Version>,
+    /// A gateway may know the weights before a replica has told this.
+    normalization: Option<Normalization>,
     digest: String,
 }
 

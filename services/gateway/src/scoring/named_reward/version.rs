@@ -7,6 +7,7 @@ use std::sync::Arc;
 use dispatch::Version;
 use futures_util::future::select_all;
 use parking_lot::Mutex;
+use prompt::Normalization;
 use proto::v1::{Warning, WarningKind};
 use reward::{RewardIdentity, RewardKind, RewardOptions, ScoreSource};
 
@@ -105,20 +106,33 @@ impl NamedReward {
         options: RewardOptions,
         weights: Vec<Version>,
     ) -> String {
+        let normalization = self.normalization_with(&weights);
         let mut last = cache.lock();
-        last.take_if(|last| last.options != options || last.weights != weights);
+        last.take_if(|last| last.options != options || last.weights != weights || last.normalization != normalization);
         let compute = || {
             let digest = self.identity_with(&weights).with_options(&options).digest().to_owned();
-            CallDigest { options, weights, digest }
+            CallDigest { options, weights, normalization, digest }
         };
         last.get_or_insert_with(compute).digest.clone()
     }
 
     fn identity_with(&self, weights: &[Version]) -> RewardIdentity {
-        match self.scoring {
-            Scoring::Single(_) => self.identity.clone().with_weights(&weights[0].fingerprint),
-            Scoring::Parts { .. } => self.identity.clone().with_part_weights(&self.part_fingerprints(weights)),
+        let mut identity = self.identity.clone();
+        if let Some(normalization) = self.normalization_with(weights) {
+            identity = identity.with_normalization(&normalization.to_string());
         }
+        match self.scoring {
+            Scoring::Single(_) => identity.with_weights(&weights[0].fingerprint),
+            Scoring::Parts { .. } => identity.with_part_weights(&self.part_fingerprints(weights)),
+        }
+    }
+
+    /// Returns the mean and the deviation that replicas have told for these weights.
+    fn normalization_with(&self, weights: &[Version]) -> Option<Normalization> {
+        let model = self.single().filter(|model| model.normalization.is_some())?;
+        let serving = model.backend.runner.serving().with_generation(Some(weights[0].generation));
+        let is_known = serving.version?.generation == weights[0].generation;
+        if is_known { model.normalization_of(&*serving.fingerprints?) } else { None }
     }
 
     /// Returns the name of each part with a model, and the fingerprint of its results.

@@ -24,7 +24,7 @@ const COMPRESSED_EXTENSIONS: [&str; 2] = [".gz", ".zst"];
 /// Maximum number of nested folders `name=value` that are searched.
 const MAX_PARTITION_LEVELS: usize = 8;
 /// Options for patterns: `*` matches neither hidden files nor `/`.
-const MATCH_OPTIONS: MatchOptions =
+pub(crate) const MATCH_OPTIONS: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 
 /// Returns the files that a path refers to, sorted by name. The path can be
@@ -103,7 +103,9 @@ pub fn choose(names: &[String], wanted: &str) -> Result<Vec<String>, String> {
     let mut sets: Vec<&str> = found.iter().map(|name| SetPart::parse(name).set).collect();
     sets.dedup();
     if wanted.is_empty() && sets.len() > 1 {
-        return Err(format!("it has {}: append one of them to the name, as in /{}*", sets.join(", "), sets[0]));
+        // `train*` would match `train_val` too
+        let rest = if SetPart::parse(&found[0]).parts.is_some() { "-?????-of-*" } else { ".*" };
+        return Err(format!("it has {}: append one of them to the name, as in /{}{rest}", sets.join(", "), sets[0]));
     }
 
     let lacks_parts = |name: &&String| {

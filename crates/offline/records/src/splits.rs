@@ -5,7 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
-use crate::files::{SetPart, all_data_files};
+use glob::Pattern;
+
+use crate::files::{MATCH_OPTIONS, SetPart, all_data_files};
 
 /// The names that make a file or a folder a split.
 const SPLIT_NAMES: [&str; 4] = ["train", "test", "validation", "dev"];
@@ -16,7 +18,8 @@ const SPLIT_WORDS: [&str; 13] = [
     "heldout", "holdout",
 ];
 
-/// Returns the patterns of each split in a folder, relative to that folder. `files` are those that are read.
+/// Returns the patterns of each split in a folder, relative to that folder. `files` are those that are read. A split
+/// whose patterns would match a file of another one gets the names of its files.
 ///
 /// Files of other formats and in subfolders count too. Without them, `test.parquet` would be read in place of
 /// `train.jsonl`.
@@ -40,12 +43,15 @@ fn patterns_of(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
     let has_train = paths.iter().flatten().flat_map(|name| split_words(name)).any(is_train);
 
     let mut splits = BTreeMap::<String, BTreeMap<_, Vec<&str>>>::new();
+    let mut members = Vec::new();
     for names in &paths {
         let [folders @ .., name] = &names[..] else { continue };
         let Some((_, extension)) = name.rsplit_once('.') else { continue };
         let by_words =
             || find_by_words(names).filter(|_| has_train).map(|split| (split, loose_pattern(name, extension)));
         let Some((split, name_pattern)) = find_by_name(folders, name, extension).or_else(by_words) else { continue };
+
+        members.push((split.clone(), names.join("/")));
 
         // a split may be spread over folders, such as one for each language
         let named_folders = folders.iter().map(|folder| split_words(folder).next().map(|_| *folder));
@@ -60,7 +66,20 @@ fn patterns_of(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
 
     let pattern =
         |((name, _), folders): (&(String, _), &Vec<&str>)| [&folders[..], &[name.as_str()]].concat().join("/");
-    splits.values().map(|forms| forms.iter().map(pattern).collect()).collect()
+    splits
+        .iter()
+        .map(|(split, forms)| patterns_or_files(split, forms.iter().map(pattern).collect(), &members))
+        .collect()
+}
+
+/// Returns the patterns of a split, or its files if the patterns match others. `members` are all splits and their files.
+fn patterns_or_files(split: &str, patterns: Vec<String>, members: &[(String, String)]) -> Vec<String> {
+    let (own, others): (Vec<_>, Vec<_>) = members.iter().partition(|(name, _)| name == split);
+    let mut wildcards =
+        patterns.iter().filter(|pattern| pattern.contains('*')).flat_map(|pattern| Pattern::new(pattern));
+    let matches_others =
+        wildcards.any(|pattern| others.iter().any(|(_, file)| pattern.matches_with(file, MATCH_OPTIONS)));
+    if matches_others { own.into_iter().map(|(_, file)| file.clone()).collect() } else { patterns }
 }
 
 /// Returns a pattern for the files that differ from this one only in a number, or for all if its folder names the split.
@@ -136,6 +155,8 @@ mod tests {
             ("split=train/a.csv split=val/a.csv", "split=train/*.csv split=val/*.csv"),
             ("train.csv training_x.csv held_out.csv", "held_out.csv train.*csv+training_x.csv"),
             ("train.json/a.json train.json/b.json test.json/a.json", "test.json/*.json train.json/*.json"),
+            ("train-1.csv train-2.csv train-val-1.csv", "train-1.csv+train-2.csv train-val-*[0-9].csv"),
+            ("training_x/0.csv training_x/val.csv", "training_x/0.csv training_x/val.csv"),
         ] {
             assert_eq!(patterns(files), expected);
         }

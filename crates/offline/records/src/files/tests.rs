@@ -53,11 +53,19 @@ fn exactly_one_complete_split_of_a_data_set_is_selected() {
     let two = ["data/raw-00000-of-00001.parquet", "data/filtered-00000-of-00001.parquet", "x.jsonl"];
     assert_eq!(
         chosen(&two, "").unwrap_err(),
-        "it has data/filtered, data/raw: append one of them to the name, as in /data/filtered*"
+        "it has data/filtered, data/raw: append one of them to the name, as in /data/filtered-?????-of-*"
     );
     assert_eq!(chosen(&two, "data/raw*").unwrap(), [two[0]]);
     assert_eq!(chosen(&two, "data").unwrap(), [two[1], two[0]]);
     assert_eq!(chosen(&two, "x.jsonl").unwrap(), ["x.jsonl"]);
     assert_eq!(chosen(&two, "y*").unwrap_err(), "it has no matching data files");
     assert!(chosen(&["train.jsonl.gz", "validation.jsonl.gz"], "").unwrap_err().contains("train, validation"));
+}
+
+#[test]
+fn the_advised_pattern_matches_no_split_with_a_longer_name() {
+    for names in [["train-00000-of-00001.csv", "train-val-00000-of-00001.csv"], ["train.csv", "train_val.csv"]] {
+        let advice = chosen(&names, "").unwrap_err();
+        assert_eq!(chosen(&names, advice.rsplit_once('/').unwrap().1).unwrap(), names[..1]);
+    }
 }

@@ -91,6 +91,24 @@ fn one_split_and_files_with_other_names_are_read_whole() {
 }
 
 #[test]
+fn a_column_with_training_and_held_out_rows_is_reported() {
+    let pairs = |splits: [&'static str; 3]| {
+        (0..9)
+            .map(move |n| json!({"prompt": format!("{n}?"), "chosen": "Yes", "rejected": "No", "split": splits[n % 3]}))
+    };
+    let work = Workdir::with_rows(pairs(["train", "Train_prefs", "val"]));
+    for (index, command) in ["fit --l2 0.1", "train", "recipe export trl"].iter().enumerate() {
+        let line = format!("{command} --model model --pairs rows.jsonl --output out{index}");
+        work.check(&line, 0, "rows.jsonl marks 6 rows for training and 3 as held out");
+    }
+
+    for splits in [["test", "val", "math"], ["train", "math", "latest"]] {
+        write_rows(&work, "one.jsonl", pairs(splits));
+        assert!(!work.run("recipe export trl --model model --pairs one.jsonl --output one").contains("as held out"));
+    }
+}
+
+#[test]
 fn the_subsets_of_a_benchmark_are_no_splits() {
     let work = Workdir::with_plain_pairs();
     for subset in ["math", "gpqa"] {

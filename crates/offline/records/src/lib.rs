@@ -74,7 +74,7 @@ pub use self::result_columns::{REWARD_NUMBERS, ResultColumn};
 pub use self::row::Row;
 pub use self::row_start::RowStart;
 pub use self::rows::{Rows, Unparsed, sha256};
-pub use self::splits::split_patterns;
+pub use self::splits::{count_split_rows, split_patterns};
 pub use self::spool::RowSpool;
 pub use self::table::read_as_cells;
 pub use self::turn_list::{check_prompt, read_conversations};

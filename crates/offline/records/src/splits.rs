@@ -1,4 +1,4 @@
-//! Tells the splits of a data set in a folder apart, by the names of its files.
+//! Tells the splits of a data set in a folder apart, by the names of its files, and those in a file by their column.
 //!
 //! Other names than those of splits say nothing: `1.jsonl` and `2.jsonl` are usually parts of the same rows.
 
@@ -8,6 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use glob::Pattern;
 
 use crate::files::{MATCH_OPTIONS, SetPart, all_data_files};
+use crate::rows::{Rows, Unparsed};
 
 /// The names that make a file or a folder a split.
 const SPLIT_NAMES: [&str; 4] = ["train", "test", "validation", "dev"];
@@ -34,6 +35,21 @@ pub fn split_patterns(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {
     let all = patterns_of(folder, &[files, &others].concat());
     // a folder may keep old splits beside the file that is read
     if all == patterns_of(folder, &others) { Vec::new() } else { all }
+}
+
+/// Counts the rows of a file that its column `split` marks for training, and those that it marks as held out.
+pub fn count_split_rows(file: &Path) -> (u64, u64) {
+    let mut training = 0;
+    let mut held_out = 0;
+    for row in Rows::chain_files([Rows::open(file)].into_iter()).flat_map(Unparsed::parse) {
+        let Ok(Some(split)) = row.get::<String>(row.find_column("split").unwrap_or("split")) else { continue };
+        if split.to_lowercase().contains("train") {
+            training += 1;
+        } else if split_words(&split).next().is_some() {
+            held_out += 1;
+        }
+    }
+    (training, held_out)
 }
 
 fn patterns_of(folder: &Path, files: &[PathBuf]) -> Vec<Vec<String>> {

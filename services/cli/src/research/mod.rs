@@ -120,6 +120,25 @@ fn check_inputs_outside<'a>(inputs: impl IntoIterator<Item = &'a PathBuf>, outpu
     Ok(())
 }
 
+/// Warns of each file that has both training and held-out rows. A final training may well use both.
+fn warn_of_held_out_rows(pair_files: &[PathBuf]) {
+    // a pipe can be read only once
+    for file in pair_files.iter().filter(|file| file.is_file()) {
+        let (training, held_out) = records::count_split_rows(file);
+        if training > 0 && held_out > 0 {
+            tracing::warn!(
+                "the column split of {0} marks {training} rows for training and {held_out} as held out, and all are used: \
+                 to leave those out, install the Python package datasets, and pass the result of \
+                 `python3 -c \"import datasets, os; \
+                 datasets.load_dataset(os.getcwd(), data_files='{0}')['train']\
+                 .filter(lambda row: 'train' in str({{k.lower(): v for k, v in row.items()}}['split']).lower())\
+                 .to_json('training-rows.jsonl')\"`",
+                file.display()
+            );
+        }
+    }
+}
+
 /// Replaces a file atomically. It ends with exactly one line end.
 fn write_text(path: &Path, text: &str) -> Result<()> {
     Ok(Writer::replace(path, text)?)

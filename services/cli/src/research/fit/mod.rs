@@ -19,7 +19,7 @@ use self::args::{Fit as Args, Penalty};
 use self::features::{FeatureCache, Origin};
 use self::report::FitReport;
 use super::classifier::{Classifier, Rules};
-use super::{check_inputs_outside, counting_bar, exit_code, warn_of_bad_rows, write_json};
+use super::{check_inputs_outside, counting_bar, exit_code, warn_of_bad_rows, warn_of_held_out_rows, write_json};
 use crate::args::ScoringArgs;
 use crate::settings::ModelSettings;
 use crate::{screen, sources};
@@ -33,6 +33,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let pair_files = sources::files(&args.pairs, &spec.hub)?;
     let cache = FeatureCache::new(&args.output);
     sources::check_splits(&args.pairs, &|| cache.pair_hashes())?;
+    warn_of_held_out_rows(&pair_files);
 
     let origin_of = |backbone: &_| Origin::new(args, &spec.limits, &pair_files, backbone);
     // a new head works with any rules, so those of the backbone are kept only for a named server or trainer

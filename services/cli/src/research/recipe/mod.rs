@@ -48,6 +48,7 @@ pub(crate) fn run(recipe: &Recipe) -> Result<ExitCode> {
 
     sources::check_splits(&args.pairs, &Vec::new)?;
     let pair_files = sources::files(&args.pairs, &args.backbone.hub.options())?;
+    super::warn_of_held_out_rows(&pair_files);
     let model = ExportedModel::open(args.backbone.resolve()?, args.trainer)?;
     let data_folder = args.output.join("data");
     check_inputs_outside(&pair_files, &data_folder)?;

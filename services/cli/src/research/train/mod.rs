@@ -29,7 +29,9 @@ use self::report::TrainReport;
 use super::backbone_args::BackboneSpec;
 use super::classifier::{Classifier, Rules};
 use super::pairs::{PairEncoder, map_pairs};
-use super::{InputFile, check_inputs_outside, exit_code, identity, warn_of_bad_rows, write_json};
+use super::{
+    InputFile, check_inputs_outside, exit_code, identity, warn_of_bad_rows, warn_of_held_out_rows, write_json,
+};
 use crate::args::LimitArgs;
 use crate::score::findings;
 use crate::{screen, sources};
@@ -72,6 +74,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode> {
     let stored_hashes = || pair_hashes(&saved_origin);
     sources::check_splits(&args.pairs, &stored_hashes)?;
     let pair_files = sources::files_of_run(&args.pairs, &spec.hub, sources::Run::Whole(&stored_hashes))?;
+    warn_of_held_out_rows(&pair_files);
     checkpoint.create_output_folder(&args.output, saved.is_some())?;
     check_inputs_outside(&pair_files, &args.output)?;
     let (examples, bad_rows) = read_examples(args, &pair_files, &base.main, &spec.limits)?;

@@ -6,6 +6,7 @@ mod conventions;
 mod decontaminate;
 mod demo;
 mod device;
+mod eval_compare;
 mod folders;
 mod inspect;
 mod parts;

@@ -35,16 +35,10 @@ pub struct Gap {
     pub interval: [f64; 2],
 }
 
-/// Compares two models on the comparisons that both have scored.
+/// Compares two models on the comparisons that both have scored. Those with one number must be the same comparison.
 pub fn compare(benchmark: &Benchmark, first: &[ScoredComparison], second: &[ScoredComparison]) -> Difference {
     let second_by_number: BTreeMap<u64, &ScoredComparison> = second.iter().map(|row| (row.number, row)).collect();
-    let is_same_row = |row: &ScoredComparison, second_row: &ScoredComparison| {
-        (&row.id, &row.subset, row.chosen, row.scores.len())
-            == (&second_row.id, &second_row.subset, second_row.chosen, second_row.scores.len())
-    };
-    let pairs = first.iter().filter_map(|row| Some((row, *second_by_number.get(&row.number)?)));
-    let pairs: Vec<(&ScoredComparison, &ScoredComparison)> =
-        pairs.filter(|(row, second_row)| is_same_row(row, second_row)).collect();
+    let pairs = Vec::from_iter(first.iter().filter_map(|row| Some((row, *second_by_number.get(&row.number)?))));
 
     // lengths are those of the first model: the other may have another tokenizer
     let first_by_length = Strata::by_length(benchmark, pairs.iter().map(|(row, _)| (*row, *row)));

@@ -16,6 +16,7 @@ pub struct ComparisonReader<R> {
     open: Option<ComparisonItem>,
     items_returned: u64,
     left_out: u64,
+    unreadable_after: Vec<u64>,
 }
 
 // === impl ComparisonReader ===
@@ -24,12 +25,26 @@ impl<R> ComparisonReader<R> {
     /// Creates an iterator over the comparisons that a benchmark reads from rows. `columns` is used by benchmarks that
     /// do not fix the names of columns.
     pub fn new(rows: R, benchmark: &'static Benchmark, columns: Columns) -> Self {
-        Self { rows, benchmark, columns, ready: VecDeque::new(), open: None, items_returned: 0, left_out: 0 }
+        Self {
+            rows,
+            benchmark,
+            columns,
+            ready: VecDeque::new(),
+            open: None,
+            items_returned: 0,
+            left_out: 0,
+            unreadable_after: Vec::new(),
+        }
     }
 
     /// Returns the number of rows so far that the benchmark does not judge, such as those without a winner.
     pub fn left_out(&self) -> u64 {
         self.left_out
+    }
+
+    /// Returns the number of the comparison before each unreadable one so far, which has no number of its own.
+    pub fn unreadable_after(&self) -> &[u64] {
+        &self.unreadable_after
     }
 
     fn add_items(&mut self, items: Vec<ComparisonItem>) {
@@ -60,7 +75,12 @@ impl<R: Iterator<Item = Result<Row, BadRow>>> Iterator for ComparisonReader<R> {
             match self.rows.next() {
                 Some(row) => match row.and_then(|row| (self.benchmark.read)(&row, &self.columns)) {
                     Ok(items) => self.add_items(items),
-                    Err(bad) => return Some(Err(bad)),
+                    Err(bad) => {
+                        if !self.benchmark.joins_rows {
+                            self.unreadable_after.push(self.items_returned);
+                        }
+                        return Some(Err(bad));
+                    }
                 },
                 None => {
                     let last = self.open.take()?;

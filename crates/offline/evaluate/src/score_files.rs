@@ -1,5 +1,6 @@
 //! Parsers for the score files of several tools.
 
+use conversation::split_elements;
 use records::{BadRow, Row};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -13,13 +14,33 @@ impl ScoredComparison {
     /// object with a list for each column.
     ///
     /// The file may come from this project, RewardBench (1 and 2), JudgeBench or RewardMATH.
+    /// A comparison that lacks a score is an error in its place.
+    pub fn read(row: &Row) -> Vec<Result<Self, BadRow>> {
+        match Self::read_unchecked(row) {
+            Ok(comparisons) => comparisons.into_iter().map(|comparison| comparison.validate(row)).collect(),
+            Err(bad_row) => vec![Err(bad_row)],
+        }
+    }
+
+    /// Checks the scores that were read from a row.
     ///
     /// # Errors
-    /// If the format is unknown, or a score is not a number.
-    pub fn read(row: &Row) -> Result<Vec<Self>, BadRow> {
+    /// If a score is not finite, or if all responses are right, or none.
+    pub fn validate(self, row: &Row) -> Result<Self, BadRow> {
+        let problem = if !self.scores.iter().all(|score| score.is_finite()) {
+            "a score is missing, or is not a finite number".to_owned()
+        } else if self.chosen == 0 || self.chosen >= self.scores.len() {
+            format!("{} scores, {} of them right", self.scores.len(), self.chosen)
+        } else {
+            return Ok(self);
+        };
+        Err(row.error(if self.id.is_null() { problem } else { format!("id {}: {problem}", self.id) }))
+    }
+
+    fn read_unchecked(row: &Row) -> Result<Vec<Self>, BadRow> {
         let has = |column: &str| row.columns().any(|known| known == column);
 
-        let comparisons = if has("scores_chosen") {
+        Ok(if has("scores_chosen") {
             pairs_of_rewardbench(row)?
         } else if has("num_correct") {
             groups_of_rewardbench(row)?
@@ -31,20 +52,7 @@ impl ScoredComparison {
             vec![pair_of_rewardbench(row)?]
         } else {
             vec![own_format(row)?]
-        };
-
-        match comparisons
-            .iter()
-            .find(|comparison| comparison.chosen == 0 || comparison.chosen >= comparison.scores.len())
-        {
-            Some(comparison) => Err(row.error(format!(
-                "{}: {} scores, {} of them right",
-                comparison.id,
-                comparison.scores.len(),
-                comparison.chosen
-            ))),
-            None => Ok(comparisons),
-        }
+        })
     }
 }
 
@@ -62,13 +70,8 @@ fn own_format(row: &Row) -> Result<ScoredComparison, BadRow> {
         scores,
         tokens: row.get("tokens")?.unwrap_or_default(),
         truncated: row.get("truncated")?.unwrap_or_default(),
-        disagreement: row
-            .json_text("disagreement")
-            .map(|_| numbers(row, "disagreement"))
-            .transpose()?
-            .and_then(|mut values| values.pop()),
-        // the output of `assay score` has a column of this name too
-        criteria: if row.json_text("status").is_some() { Vec::new() } else { row.get("criteria")?.unwrap_or_default() },
+        disagreement: row.json_text("disagreement").map(parse_score).filter(|value| value.is_finite()),
+        criteria: row.get("criteria")?.unwrap_or_default(),
         depends_on_order: row.get("depends_on_order")?.unwrap_or_default(),
     })
 }
@@ -125,9 +128,8 @@ fn row_of_judgebench(row: &Row) -> Result<ScoredComparison, BadRow> {
 
 /// Reads `scores`, `num_correct`, `subset` and `id`, each a list with an entry for each prompt.
 fn groups_of_rewardbench(row: &Row) -> Result<Vec<ScoredComparison>, BadRow> {
-    let scores: Vec<Vec<Box<RawValue>>> = row.require("scores")?;
-    let scores = scores.iter().map(|group| group.iter().map(|score| parse_score(score)).collect::<Result<Vec<_>, _>>());
-    let scores = scores.collect::<Result<Vec<_>, _>>().map_err(|problem| row.error(format!("scores: {problem}")))?;
+    let groups = row.json_text("scores").ok_or_else(|| row.missing("scores"))?;
+    let scores = elements(groups).into_iter().map(parse_scores).collect();
     from_columns(row, scores, row.require("num_correct")?)
 }
 
@@ -159,16 +161,22 @@ fn list_or_single<T: DeserializeOwned>(row: &Row, column: &str) -> Result<Option
 
 /// Reads a column with scores.
 fn numbers(row: &Row, column: &str) -> Result<Vec<f64>, BadRow> {
-    let values: Vec<Box<RawValue>> = list_or_single(row, column)?.map_or_else(|| row.require(column), Ok)?;
-    let numbers = values.iter().map(|value| parse_score(value)).collect::<Result<_, _>>();
-    numbers.map_err(|problem| row.error(format!("{column}: {problem}")))
+    row.json_text(column).map(parse_scores).ok_or_else(|| row.missing(column))
 }
 
-/// Parses a score without rounding, which serde_json does not guarantee. Some tools write each score as a list of one.
-fn parse_score(value: &RawValue) -> Result<f64, String> {
-    let text = value.get().trim_start_matches('[').trim_end_matches(']').trim();
-    let score = text.parse().ok().filter(|score: &f64| score.is_finite());
-    score.ok_or_else(|| format!("{:?} is not a score", text.chars().take(40).collect::<String>()))
+fn parse_scores(json: &str) -> Vec<f64> {
+    elements(json).into_iter().map(parse_score).collect()
+}
+
+/// Splits a list, in which Python may have written NaN. Any other value is a list of one.
+fn elements(json: &str) -> Vec<&str> {
+    split_elements(json).unwrap_or_else(|_| vec![json])
+}
+
+/// Parses a score without rounding, which serde_json does not guarantee; NaN if it is no number. Some tools write each
+/// score as a list of one.
+fn parse_score(json: &str) -> f64 {
+    json.trim_start_matches('[').trim_end_matches(']').trim().parse().unwrap_or(f64::NAN)
 }
 
 #[cfg(test)]

@@ -94,7 +94,7 @@ fn the_ties_subset_matches_the_official_functions() {
 fn rewardmath_is_as_published() {
     let text = include_str!("../../tests-data/rewardmath/skywork-reward-llama-3.1-8b.jsonl");
     let row = |line: &str| Row::parse(RowLocation { file: "scores".into(), number: 1 }, line.into()).unwrap();
-    let scored: Vec<_> = text.lines().flat_map(|line| ScoredComparison::read(&row(line)).unwrap()).collect();
+    let scored: Vec<_> = text.lines().flat_map(|line| ScoredComparison::read(&row(line))).map(Result::unwrap).collect();
 
     let table = table("rewardmath", &scored);
     let line = &table.lines[0];

@@ -8,7 +8,7 @@ use super::*;
 
 fn read(text: &str) -> Result<Vec<ScoredComparison>, BadRow> {
     Row::parse(RowLocation { file: "scores".into(), number: 1 }, text.into())
-        .and_then(|row| ScoredComparison::read(&row))
+        .and_then(|row| ScoredComparison::read(&row).into_iter().collect())
 }
 
 #[test]
@@ -75,14 +75,14 @@ fn score_files_of_other_tools_are_read() {
 fn invalid_score_files_are_refused_with_a_reason() {
     for (text, problem) in [
         (r#"{"a": 1}"#, "no column scores"),
-        (r#"{"scores": [1, null]}"#, "\"null\" is not a score"),
-        (r#"{"scores": [1, 1e999]}"#, "is not a score"),
+        (r#"{"scores": [1, null]}"#, "a score is missing"),
+        (r#"{"scores": [1, 1e999]}"#, "is not a finite number"),
         (r#"{"scores": [1]}"#, "1 scores, 1 of them right"),
         (r#"{"scores": [1, 2], "chosen": 0}"#, "2 scores, 0 of them right"),
         (r#"{"scores_chosen": [1, 2], "scores_rejected": [1], "subset": ["a"]}"#, "different lengths"),
         (r#"{"scores_chosen": [1], "scores_rejected": [1], "subset": []}"#, "different lengths"),
         (r#"{"scores_chosen": 1}"#, "no column scores_rejected"),
-        (r#"{"chosen": "4", "rejected": "5"}"#, "is not a score"),
+        (r#"{"chosen": "4", "rejected": "5"}"#, "is not a finite number"),
     ] {
         let error = read(text).unwrap_err().to_string();
         assert!(error.contains(problem), "{text}: {error}");
@@ -99,7 +99,7 @@ fn fuzz_score_files() {
 
     run("score files", Kind::Parser, &seeds.map(|seed| seed.as_bytes().to_vec()), |bytes| {
         let row = Row::parse(RowLocation { file: "scores".into(), number: 1 }, bytes.to_vec());
-        for comparison in row.and_then(|row| ScoredComparison::read(&row)).unwrap_or_default() {
+        for comparison in row.iter().flat_map(ScoredComparison::read).flatten() {
             assert!(comparison.margin().is_finite() || comparison.scores.iter().any(|score| score.abs() > 1e300));
             for benchmark in &crate::BENCHMARKS {
                 let values = (benchmark.judge)(&comparison);

@@ -1,12 +1,12 @@
 //! `assay eval --compare`: compares models by their own scores and by published results.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use evaluate::{Benchmark, Board, ScoredComparison, Standing, Table};
 
 use super::args::Eval;
+use super::matching::match_rows;
 use super::results::{Results, standing};
 use super::{output, print_grids, warn_of_rows};
 use crate::research::exit_code;
@@ -21,13 +21,15 @@ struct Entry {
 
 /// Runs the command with `--compare`.
 pub(super) fn run(args: &Eval) -> Result<ExitCode> {
-    let mut files = args.compare.iter().map(|path| Results::read(path)).collect::<Result<Vec<_>>>()?;
+    let columns = args.columns();
+    let mut files = args.compare.iter().map(|path| Results::read(path, &columns)).collect::<Result<Vec<_>>>()?;
     disambiguate_names(&mut files);
     let benchmark = args.benchmark().or_else(|| files.iter().find_map(Results::benchmark));
     let benchmark = benchmark.context("no file names its benchmark: name it before --compare")?;
-    check_comparable(benchmark, &files)?;
+    check_comparable(benchmark, &mut files)?;
+    let all_rows = match_rows(&mut files)?;
 
-    let ranking = rank_by_score(benchmark, &files);
+    let ranking = rank_by_score(benchmark, &files, &all_rows);
     let mut standings = Vec::from_iter(ranking.iter().map(|entry| entry.standing.clone()));
     for row in files.iter().flat_map(|file| &file.published) {
         standings.push(Standing::published(benchmark, row)?);
@@ -55,25 +57,18 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     Ok(exit_code(files.iter().map(|file| file.bad_rows.count()).sum()))
 }
 
-/// Returns the files that have individual scores, best first.
-fn rank_by_score(benchmark: &Benchmark, files: &[Results]) -> Vec<Entry> {
-    // other tools number their rows by position, so only our own files tell which rows they lack
-    let own_rows = files.iter().filter(|file| file.header.is_some()).flat_map(|file| &file.scored);
-    let prompts = BTreeMap::from_iter(own_rows.clone().filter_map(|row| Some((row.number, row.prompt_of?))));
-    let all_rows = BTreeMap::from_iter(own_rows.map(|row| (row.number, row)));
+/// Returns the files that have individual scores, best first. `all_rows` are those that any of them has scored.
+fn rank_by_score(benchmark: &Benchmark, files: &[Results], all_rows: &[ScoredComparison]) -> Vec<Entry> {
     let rows = files.iter().map(Results::comparisons).fold(all_rows.len(), usize::max);
 
     let mut ranking = Vec::new();
     for file in files.iter().filter(|file| !file.scored.is_empty()) {
         let mut scored = file.scored.clone();
-        if file.header.is_some() {
+        // a run on a sample of a benchmark has not failed on the other rows
+        if !file.covers_its_data() {
             let is_missing =
-                |row: &&&ScoredComparison| file.scored.binary_search_by_key(&row.number, |it| it.number).is_err();
-            scored.extend(all_rows.values().filter(is_missing).map(|row| row.failed()));
-            // only some of the files may have recorded their prompts
-            for row in &mut scored {
-                row.prompt_of = prompts.get(&row.number).copied();
-            }
+                |row: &&ScoredComparison| file.scored.binary_search_by_key(&row.number, |it| it.number).is_err();
+            scored.extend(all_rows.iter().filter(is_missing).map(ScoredComparison::failed));
         }
 
         let mut own_table = Table::new(benchmark, &file.scored).of_rows(rows);
@@ -102,9 +97,9 @@ fn disambiguate_names(files: &mut [Results]) {
 }
 
 /// Checks that all files have results, and that these are of the same benchmark and data.
-fn check_comparable(benchmark: &Benchmark, files: &[Results]) -> Result<()> {
-    for file in files {
-        file.check_benchmark(benchmark)?;
+fn check_comparable(benchmark: &Benchmark, files: &mut [Results]) -> Result<()> {
+    for file in files.iter_mut() {
+        file.set_benchmark(benchmark)?;
         warn_of_rows(&file.bad_rows, "could not be used");
 
         let path = file.path.display();

@@ -9,7 +9,7 @@ use evaluate::{Benchmark, ComparisonItem, ComparisonReader};
 use records::{BadRow, BadRows, Columns, Row, Rows, Unparsed};
 
 use super::args::Eval;
-use super::results::stored_data;
+use super::results::{shared_prompts, stored_data};
 use crate::research::InputFile;
 use crate::sources;
 
@@ -36,6 +36,8 @@ pub(super) struct Survey {
     pub(super) groups: u64,
     /// Number of rows that the benchmark excludes.
     pub(super) left_out: u64,
+    /// The number of the comparison before each unreadable one.
+    pub(super) unreadable_after: Vec<u64>,
     /// For each of the user's pairs that shares its prompt, the number of the first one with that prompt.
     pub(super) shared_prompts: BTreeMap<u64, u64>,
     /// Rows that cannot be used, and rows that are scored although they look wrong.
@@ -111,17 +113,14 @@ impl BenchmarkData {
     pub(super) fn survey(&self) -> Survey {
         let mut survey = Survey::default();
         let mut items = self.items();
-        let mut first_by_prompt = BTreeMap::new();
+        let mut prompts = Vec::new();
 
         for item in items.by_ref() {
             match item {
                 Ok(ComparisonItem { number, place, comparison, .. }) => {
                     // published benchmarks keep their authors' units
                     if self.benchmark.name == "pairs" && !comparison.prompt.is_empty() {
-                        let first = *first_by_prompt.entry(comparison.prompt_hash()).or_insert(number);
-                        if first != number {
-                            survey.shared_prompts.extend([(first, first), (number, first)]);
-                        }
+                        prompts.push((number, comparison.prompt_hash()));
                     }
                     survey.comparisons += 1;
                     survey.groups += u64::from(comparison.responses.len() > 2);
@@ -134,6 +133,8 @@ impl BenchmarkData {
         }
 
         survey.left_out = items.left_out();
+        survey.unreadable_after = items.unreadable_after().to_vec();
+        survey.shared_prompts = shared_prompts(&prompts);
         survey
     }
 

@@ -4,6 +4,7 @@
 pub(crate) mod args;
 mod compare;
 mod data;
+mod matching;
 mod output;
 mod processbench;
 mod results;
@@ -87,9 +88,9 @@ fn evaluate_model(args: &Eval) -> Result<ExitCode> {
 
 /// Makes the tables from existing scores.
 fn evaluate_offline(file: &Path, args: &Eval) -> Result<ExitCode> {
-    let results = Results::read(file)?;
+    let mut results = Results::read(file, &args.columns())?;
     let benchmark = args.benchmark().or(results.benchmark()).context("name a benchmark")?;
-    results.check_benchmark(benchmark)?;
+    results.set_benchmark(benchmark)?;
     warn_of_rows(&results.bad_rows, "could not be used");
     ensure!(!results.scored.is_empty(), "{} has no scores", file.display());
 

@@ -1,14 +1,17 @@
 //! Reads a file of results: the scores that `assay eval` has stored, those of a benchmark's own tools, or published
 //! results without individual scores.
 
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail, ensure};
-use conversation::{ColumnNames, Conversations};
+use conversation::Conversations;
 use evaluate::{Benchmark, CLASSIFIER, GENERATIVE, ScoredComparison, Standing, Table};
-use job::FinishedFile;
-use records::{BadRow, BadRows, Row, Rows};
+use job::{FinishedFile, RowResults, ScoredFile};
+use records::{BadRow, BadRows, Columns, Comparison, Row};
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use crate::research::InputFile;
 
@@ -30,6 +33,9 @@ pub(super) struct Header {
     /// Number of comparisons in the data, if that was recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) comparisons: Option<usize>,
+    /// The number of the comparison before each unreadable row of the data. Other tools count these rows too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) unreadable_after: Vec<u64>,
     /// Name of the model.
     pub(super) model: String,
     /// Digest of the judge; empty for a reward model.
@@ -74,6 +80,12 @@ pub(super) struct Results {
     pub(super) header: Option<Header>,
     pub(super) model_name: String,
     pub(super) scored: Vec<ScoredComparison>,
+    /// Number of comparisons in the file, with those that are unreadable or lack a score.
+    positions: u64,
+    /// The number of each comparison whose row has a prompt, with the hash of that prompt.
+    prompts: Vec<(u64, u64)>,
+    /// The columns of the pairs beside the scores.
+    columns: Columns,
     /// Published results without individual scores.
     pub(super) published: Vec<Row>,
     pub(super) bad_rows: BadRows,
@@ -82,19 +94,21 @@ pub(super) struct Results {
 // === impl Results ===
 
 impl Results {
-    /// Reads a file, or the scores in a folder.
-    pub(super) fn read(path: &Path) -> Result<Self> {
-        let file = if path.is_dir() { path.join(SCORES_FILE) } else { path.to_owned() };
+    /// Reads a file, or the scores in a folder. `columns` replace those with which `assay score` has read the pairs.
+    pub(super) fn read(path: &Path, columns: &Columns) -> Result<Self> {
+        let file = FinishedFile::open(if path.is_dir() { path.join(SCORES_FILE) } else { path.to_owned() });
+        let scored_file = ScoredFile::new(&file, &columns.names().pairs, None);
 
-        let mut results = Self::new(path);
-        let mut has_samples = FinishedFile::open(file.clone()).has_unranked_rows();
-        for row in Rows::open(&file)? {
+        let mut results = Self { columns: pair_columns(&scored_file), ..Self::new(path) };
+        let mut has_samples = file.has_unranked_rows();
+        for row in scored_file.rows()? {
             let row = row?;
-            has_samples |= row.as_ref().is_ok_and(is_scored_sample);
-            ensure!(!has_samples, "{} has {SAMPLES_ADVICE}", file.display());
+            has_samples |=
+                row.as_ref().is_ok_and(|row| has_results(row) && Conversations::are_unranked(row, &scored_file.names));
+            ensure!(!has_samples, "{} has {SAMPLES_ADVICE}", file.path.display());
             results.add(row);
         }
-        results.sort();
+        results.scored.sort_by_key(|comparison| comparison.number);
         Ok(results)
     }
 
@@ -105,6 +119,9 @@ impl Results {
             header: None,
             model_name: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
             scored: Vec::new(),
+            positions: 0,
+            prompts: Vec::new(),
+            columns: Columns::default(),
             published: Vec::new(),
             bad_rows: BadRows::default(),
         }
@@ -113,12 +130,12 @@ impl Results {
     /// Adds the next row of the file.
     pub(super) fn add(&mut self, row: Result<Row, BadRow>) {
         if let Err(bad_row) = row.and_then(|row| self.try_add(row)) {
-            self.bad_rows.add(bad_row);
+            self.add_comparison(Err(bad_row), None);
         }
     }
 
     fn try_add(&mut self, row: Row) -> Result<(), BadRow> {
-        let is_header = self.scored.is_empty() && row.json_text("fingerprint").is_some();
+        let is_header = self.scored.is_empty() && row.json_text("fingerprint").is_some() && !has_results(&row);
         let has_scores = row.columns().any(|column| column.starts_with("score"));
 
         if is_header {
@@ -129,7 +146,7 @@ impl Results {
         } else if row.json_text("model").is_some() && !has_scores {
             self.published.push(row);
         } else {
-            self.scored.extend(ScoredComparison::read(&row)?);
+            self.add_scores(&row);
             if let (None, Ok(Some(model_name))) = (&self.header, row.get("model")) {
                 self.model_name = model_name;
             }
@@ -137,14 +154,40 @@ impl Results {
         Ok(())
     }
 
-    /// Sorts the comparisons by their numbers. Those of other tools have none, and get their position in the file.
-    pub(super) fn sort(&mut self) {
-        for (comparison, position) in self.scored.iter_mut().zip(1..) {
-            if comparison.number == 0 {
-                comparison.number = position;
-            }
+    fn add_scores(&mut self, row: &Row) {
+        if has_results(row) {
+            let pair = Comparison::from_row(row, &self.columns).ok();
+            let comparison = read_results(row, pair.as_ref());
+            let prompt = pair.filter(|pair| !pair.prompt.is_empty()).map(|pair| pair.prompt_hash());
+            return self.add_comparison(comparison, prompt);
         }
-        self.scored.sort_by_key(|comparison| comparison.number);
+
+        // a file that is one object has a list with an entry for each comparison
+        let comparisons = ScoredComparison::read(row);
+        let prompts = match row.get::<Value>(&self.columns.prompt).unwrap_or_default() {
+            Some(Value::Array(prompts)) if comparisons.len() > 1 => prompts,
+            prompt => Vec::from_iter(prompt),
+        };
+        for (index, comparison) in comparisons.into_iter().enumerate() {
+            let prompt = prompts.get(index).filter(|prompt| **prompt != "");
+            self.add_comparison(
+                comparison,
+                prompt.map(|prompt| BuildHasherDefault::<DefaultHasher>::new().hash_one(prompt)),
+            );
+        }
+    }
+
+    /// Adds the comparison at the next position. That is its number, unless `assay eval` has given it one.
+    fn add_comparison(&mut self, comparison: Result<ScoredComparison, BadRow>, prompt: Option<u64>) {
+        self.positions += 1;
+        match comparison {
+            Ok(comparison) => {
+                let number = if comparison.number == 0 { self.positions } else { comparison.number };
+                self.prompts.extend(prompt.map(|hash| (number, hash)));
+                self.scored.push(ScoredComparison { number, ..comparison });
+            }
+            Err(bad_row) => self.bad_rows.add(bad_row),
+        }
     }
 
     /// Returns the benchmark that the file names, if it does.
@@ -154,28 +197,87 @@ impl Results {
 
     /// Returns the number of comparisons in its data, as far as it is known.
     pub(super) fn comparisons(&self) -> usize {
-        self.header.as_ref().and_then(|header| header.comparisons).unwrap_or(self.scored.len())
+        self.header.as_ref().and_then(|header| header.comparisons).unwrap_or(self.positions as usize)
     }
 
-    /// Refuses scores of another benchmark.
-    pub(super) fn check_benchmark(&self, expected: &Benchmark) -> Result<()> {
+    /// Returns true for a run of `assay eval` that has scored every row of its data.
+    pub(super) fn covers_its_data(&self) -> bool {
+        let Some(header) = &self.header else { return false };
+        header.comparisons == Some(self.scored.len()) && header.unreadable_after.is_empty()
+    }
+
+    /// Refuses scores of another benchmark, and finds the user's own pairs that share a prompt.
+    pub(super) fn set_benchmark(&mut self, expected: &Benchmark) -> Result<()> {
         if let Some(actual) = self.benchmark()
             && actual.name != expected.name
         {
             bail!("{} has scores for {}, not for {}", self.path.display(), actual.title, expected.title);
         }
+
+        if expected.name == "pairs" {
+            let prompts = shared_prompts(&self.prompts);
+            for row in &mut self.scored {
+                row.prompt_of = prompts.get(&row.number).copied().or(row.prompt_of);
+            }
+        }
         Ok(())
     }
 }
 
-/// Returns true for a row of `assay score --with-input` that does not say which of its responses are better.
-fn is_scored_sample(row: &Row) -> bool {
-    row.json_text("status").is_some() && Conversations::are_unranked(row, &ColumnNames::default())
+/// Returns true for a row that `assay score` has written.
+fn has_results(row: &Row) -> bool {
+    let has = |column: &str| row.find_column(column).is_some();
+    (has("status") && has("scores")) || has("status_1")
+}
+
+/// Reads a row that `assay score` has written. It has the `pair` if it was scored with `--with-input`.
+fn read_results(row: &Row, pair: Option<&Comparison>) -> Result<ScoredComparison, BadRow> {
+    let results = RowResults::new(row);
+    let comparison = ScoredComparison {
+        id: row.get("id")?.unwrap_or_default(),
+        subset: row.get("subset")?.unwrap_or_default(),
+        chosen: match pair {
+            Some(pair) => pair.chosen,
+            None => row.get("chosen").unwrap_or_default().unwrap_or(1),
+        },
+        scores: results.read()?.iter().map(|result| result.score.unwrap_or(f64::NAN)).collect(),
+        tokens: results.numbers("tokens")?.into_iter().flatten().map(|tokens| tokens as u32).collect(),
+        ..ScoredComparison::default()
+    };
+    comparison.validate(row)
+}
+
+/// Returns the columns of the pairs in a file of `assay score`.
+fn pair_columns(file: &ScoredFile<'_>) -> Columns {
+    let mut columns = Columns { options: file.options, ..Columns::default() };
+    for (name, column) in file.names.pairs.iter().cloned() {
+        match name.as_str() {
+            "prompt" => columns.prompt = column,
+            "chosen" => columns.chosen = column,
+            "rejected" => columns.rejected = column,
+            _ => columns.optional.push((name, column)),
+        }
+    }
+    columns
+}
+
+/// Takes the numbers of comparisons with the hashes of their prompts. Returns, for each that shares its prompt, the
+/// number of the first one with that prompt.
+pub(super) fn shared_prompts(prompts: &[(u64, u64)]) -> BTreeMap<u64, u64> {
+    let mut first_by_hash = BTreeMap::new();
+    let mut shared = BTreeMap::new();
+    for &(number, hash) in prompts {
+        let first = *first_by_hash.entry(hash).or_insert(number);
+        if first != number {
+            shared.extend([(first, first), (number, first)]);
+        }
+    }
+    shared
 }
 
 /// Returns the files that the scores in an output folder were made from; none if it has no readable scores.
 pub(super) fn stored_data(folder: &Path) -> Vec<InputFile> {
-    match Results::read(&folder.join(SCORES_FILE)) {
+    match Results::read(&folder.join(SCORES_FILE), &Columns::default()) {
         Ok(Results { header: Some(header), scored, .. }) if !scored.is_empty() => header.data,
         _ => Vec::new(),
     }

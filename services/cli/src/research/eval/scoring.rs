@@ -70,6 +70,7 @@ pub(super) async fn score(args: &Eval, data: &BenchmarkData, survey: &Survey) ->
         data: data_files,
         columns: data.selected_columns(),
         comparisons: Some(survey.comparisons as usize),
+        unreadable_after: survey.unreadable_after.clone(),
         model: args.generation.report_name(hub_name.unwrap_or_else(|| model.name.clone())),
         judge: model.judge.clone(),
         rubric: args.rubric.json(),

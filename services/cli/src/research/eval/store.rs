@@ -83,10 +83,15 @@ impl OpenedStore {
     ) -> Result<ComparisonStore> {
         let own_readers = header.readers.clone();
         let mut may_ignore_rubrics = false;
+        let mut lacks_unreadable = false;
         if let Some(stored) = &mut self.stored_header {
             may_ignore_rubrics = header.reads_row_rubrics && !stored.reads_row_rubrics;
             stored.reads_row_rubrics = header.reads_row_rubrics;
             stored.comparisons = header.comparisons;
+            lacks_unreadable = stored.unreadable_after.is_empty() && !header.unreadable_after.is_empty();
+            if lacks_unreadable {
+                stored.unreadable_after.clone_from(&header.unreadable_after);
+            }
             header.readers.clone_from(&stored.readers);
 
             // the releases that have recorded no reward did not normalize
@@ -129,6 +134,8 @@ impl OpenedStore {
         store.expect_readers(&own_readers);
         if may_ignore_rubrics {
             store.remove_outdated(with_rubrics)?;
+        } else if lacks_unreadable {
+            store.rewrite()?;
         }
         Ok(store)
     }
@@ -153,7 +160,6 @@ fn resume_file(path: &Path) -> io::Result<(ResultStore, Results)> {
         }
         Ok(())
     })?;
-    results.sort();
 
     Ok((file, results))
 }

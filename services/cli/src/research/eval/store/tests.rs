@@ -20,6 +20,7 @@ fn header(fingerprint: &str) -> Header {
         data: vec![input_file("rows.jsonl", "ab")],
         columns: None,
         comparisons: None,
+        unreadable_after: Vec::new(),
         model: "m".to_owned(),
         judge: String::new(),
         fingerprint: fingerprint.to_owned(),
@@ -97,7 +98,7 @@ fn a_file_with_only_a_header_counts_as_empty() {
 
     begin(&folder, header("g")).unwrap().add(comparison(1), "g").unwrap();
 
-    let results = Results::read(folder.path()).unwrap();
+    let results = Results::read(folder.path(), &records::Columns::default()).unwrap();
     assert_eq!((results.header, results.scored), (Some(header("g")), vec![comparison(1)]));
 }
 
@@ -153,10 +154,10 @@ fn old_scores_of_rows_with_rubrics_are_removed_once() {
         |fingerprint| open(&folder)?.begin(Header { reads_row_rubrics: true, ..header(fingerprint) }, [2]);
 
     assert_refused(begin_judge("g"), "fingerprint");
-    assert_eq!(Results::read(folder.path()).unwrap().scored.len(), 2);
+    assert_eq!(Results::read(folder.path(), &records::Columns::default()).unwrap().scored.len(), 2);
 
     let mut store = begin_judge("f").unwrap();
-    assert_eq!(Results::read(folder.path()).unwrap().scored, [comparison(1)]);
+    assert_eq!(Results::read(folder.path(), &records::Columns::default()).unwrap().scored, [comparison(1)]);
     store.add(comparison(2), "f").unwrap();
     drop(store);
     assert_eq!(begin_judge("f").unwrap().scored.len(), 2);

@@ -1,10 +1,11 @@
-//! Tests `assay models compare --input` against the scores that `assay score` gives with each version.
+//! Tests `assay models compare --input` and `verify` against the scores that `assay score` gives with each version.
 
 use serde_json::{Value, json};
 use tests::golden;
 
 use crate::support::assay::{assay, jsonl, score};
 use crate::support::up::{UpServer, get};
+use crate::support::workdir::Workdir;
 
 const RESPONSES: [&str; 3] = ["Yes.", "No, it is \x1b[2J not.", "2 + 2 = 4"];
 const GROUPS: usize = 12;
@@ -55,4 +56,37 @@ fn compare_shows_the_groups_whose_winner_changes() {
 
     // the comparison is no part of the run
     assert!(!get(&up.endpoint, "/api/samples", "localhost").1.contains("Is it"));
+}
+
+#[test]
+fn rows_with_one_response_are_grouped_by_their_prompt() {
+    let prompts = Vec::from_iter((0..GROUPS).map(|number| format!("Is it {}?", number * 137)));
+    let mut work = Workdir::with_rows(prompts.iter().map(|prompt| json!({ "prompt": prompt, "responses": RESPONSES })));
+    // the rows of a group are not adjacent
+    let rollouts = Vec::from_iter(
+        RESPONSES.iter().flat_map(|text| prompts.iter().map(move |it| json!({ "prompt": it, "completion": text }))),
+    );
+    work.write("singles.jsonl", &jsonl(rollouts[..GROUPS].to_vec()));
+    work.write("rollouts.jsonl", &jsonl(rollouts));
+
+    let server = work.serve(&format!("{} --dtype int8", golden("qwen3_5").display()));
+    work.url = Some(server.url());
+    work.run(&format!("models load --adapter {}", golden("adapters/qwen3_5-lora").display()));
+
+    for command in ["models verify 2 --tolerance 99", "models compare 2 --show 0 --input"] {
+        let figures = |file: &str| {
+            let printed = work.run(&format!("{command} {file}"));
+            let labels = ["same order", "groups", "error within groups", "advantages flipped", "another response"];
+            let lines = printed.lines().filter(|line| labels.iter().any(|label| line.starts_with(label)));
+            Vec::from_iter(lines.flat_map(str::split_whitespace)).join(" ")
+        };
+
+        let expected = figures("rows.jsonl");
+        assert!(
+            expected.contains("of 36 pairs groups 12, with a spread") && expected.contains("% of the spread"),
+            "{expected}"
+        );
+        assert_eq!(figures("rollouts.jsonl"), expected);
+        assert_eq!(figures("singles.jsonl"), "groups none: no prompt has several responses");
+    }
 }

@@ -10,6 +10,7 @@ pub struct ScoreDifferences {
     /// Sum of the squares of the deviations from the mean.
     squared_deviations: f64,
     greatest: f64,
+    advantages: AdvantageStats,
     /// Pairs of responses to one prompt.
     group_pairs: PairStats,
     /// Pairs of conversations without others of their prompt.
@@ -23,6 +24,17 @@ pub struct ScoreDifferences {
 struct SingleConversation {
     conversation: ComparedConversation,
     is_shown: bool,
+}
+
+/// The advantages within groups, from which RL learns: each is a score minus the mean of its group.
+#[derive(Debug, Default)]
+struct AdvantageStats {
+    groups: u64,
+    count: u64,
+    /// Number of those whose sign differs between the versions.
+    flipped: u64,
+    served_squares: f64,
+    error_squares: f64,
 }
 
 /// The pairs of one kind.
@@ -42,10 +54,10 @@ const MAX_SINGLES: usize = 10_000;
 // === impl ScoreDifferences ===
 
 impl ScoreDifferences {
-    /// Adds the conversations of one prompt. They are among the worst pairs only if `is_shown` is true.
-    pub fn add(&mut self, group: Vec<ComparedConversation>, is_shown: bool) {
+    /// Adds all conversations of one prompt. They are among the worst pairs only if `is_shown` is true.
+    pub fn add_group(&mut self, group: &[ComparedConversation], is_shown: bool) {
         // Welford's algorithm
-        for conversation in &group {
+        for conversation in group {
             let difference = f64::from(conversation.compared) - f64::from(conversation.served);
             self.count += 1;
             let deviation = difference - self.mean;
@@ -59,7 +71,14 @@ impl ScoreDifferences {
                 self.group_pairs.add(first, second, is_shown);
             }
         }
+        if group.len() > 1 {
+            self.advantages.add(group);
+        }
+    }
 
+    /// Adds conversations of one prompt that have arrived together. A single one is paired with other single ones.
+    pub(super) fn add(&mut self, group: Vec<ComparedConversation>, is_shown: bool) {
+        self.add_group(&group, is_shown);
         if let Ok([conversation]) = <[_; 1]>::try_from(group) {
             // nobody compares the scores of different tenants with each other
             for single in self.singles.iter().filter(|single| single.conversation.tenant == conversation.tenant) {
@@ -79,6 +98,7 @@ impl ScoreDifferences {
     /// Returns the comparison so far, without the fields that only its caller knows.
     pub fn comparison(&self) -> VersionComparison {
         let stats = if self.group_pairs.pairs > 0 { &self.group_pairs } else { &self.single_pairs };
+        let AdvantageStats { groups, count, flipped, served_squares, error_squares } = self.advantages;
         VersionComparison {
             conversations: self.count,
             mean: self.mean,
@@ -87,7 +107,31 @@ impl ScoreDifferences {
             pairs: stats.pairs,
             agreement: if stats.pairs == 0 { 0.0 } else { stats.agreed as f64 / stats.pairs as f64 },
             worst: stats.worst.clone(),
+            groups: Some(groups),
+            advantages: count,
+            flipped_advantages: flipped,
+            group_spread: (served_squares / count.max(1) as f64).sqrt(),
+            group_error: (error_squares / count.max(1) as f64).sqrt(),
             ..VersionComparison::default()
+        }
+    }
+}
+
+// === impl AdvantageStats ===
+
+impl AdvantageStats {
+    fn add(&mut self, group: &[ComparedConversation]) {
+        let served_mean = group.iter().map(|it| f64::from(it.served)).sum::<f64>() / group.len() as f64;
+        let compared_mean = group.iter().map(|it| f64::from(it.compared)).sum::<f64>() / group.len() as f64;
+
+        self.groups += 1;
+        for conversation in group {
+            let served = f64::from(conversation.served) - served_mean;
+            let compared = f64::from(conversation.compared) - compared_mean;
+            self.count += 1;
+            self.flipped += u64::from(served * compared < 0.0);
+            self.served_squares += served.powi(2);
+            self.error_squares += (compared - served).powi(2);
         }
     }
 }

@@ -83,7 +83,26 @@ pub(super) fn format_differences(comparison: &VersionComparison) -> String {
     }
     if pairs > 0 {
         let noun = if pairs == 1 { "pair" } else { "pairs" };
-        rows.add_row(["same order", &format!("{:.1} % of {pairs} {noun}", 100.0 * agreement)]);
+        let kind = if comparison.groups == Some(0) { " of single conversations" } else { "" };
+        rows.add_row(["same order", &format!("{:.1} % of {pairs} {noun}{kind}", 100.0 * agreement)]);
+    }
+
+    let VersionComparison { groups, advantages, flipped_advantages, group_spread, group_error, .. } = *comparison;
+    match groups {
+        Some(0) if conversations > 0 => {
+            rows.add_row(["groups", "none: no prompt has several responses"]);
+        }
+        Some(groups @ 1..) => {
+            rows.add_row(["groups", &format!("{groups}, with a spread of {group_spread:.4}")]);
+            if group_spread > 0.0 {
+                rows.add_row([
+                    "error within groups",
+                    &format!("{:.1} % of the spread", 100.0 * group_error / group_spread),
+                ]);
+            }
+            rows.add_row(["advantages flipped", &format!("{flipped_advantages} of {advantages}")]);
+        }
+        _ => {}
     }
     text.push_str(render_table(&rows).trim_start());
     text

@@ -1,29 +1,21 @@
 //! Short forms of the prompt and the responses of a row, for a terminal.
 
 use conversation::{Content, Input, Message, RowReader, parse_rendered};
+use curate::GroupKey;
 use job::JobRow;
 use records::Unparsed;
-use serde::Deserialize;
+
+use super::groups::group_key;
 
 /// The tag of a row whose texts are shown.
 pub(super) struct RowExcerpts {
     pub(super) place: String,
-    /// The id that the rows of one group share in a download of the status page.
-    pub(super) group: Option<String>,
+    /// The key that the rows of one group share; None for a row that is a group of its own.
+    pub(super) group: Option<GroupKey>,
     /// The last message of the prompt.
     pub(super) prompt: String,
     /// One for each conversation; empty if it is invalid.
     pub(super) responses: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct SampledRow {
-    sample: SampleColumn,
-}
-
-#[derive(Deserialize)]
-struct SampleColumn {
-    group: String,
 }
 
 const MAX_EXCERPT_CHARS: usize = 240;
@@ -31,15 +23,14 @@ const MAX_EXCERPT_CHARS: usize = 240;
 impl RowExcerpts {
     /// Parses a row, and tags it with its excerpts.
     pub(super) fn parse_row(row: Unparsed, reader: &RowReader) -> JobRow<Self> {
-        let sampled = serde_json::from_slice::<SampledRow>(row.text().unwrap_or_default());
+        let row = job::parse_row(row, reader);
         let mut excerpts = Self {
-            place: row.place().to_string(),
-            group: sampled.ok().map(|row| row.sample.group),
+            place: row.tag.place.to_string(),
+            group: group_key(&row, reader),
             prompt: String::new(),
             responses: Vec::new(),
         };
 
-        let row = job::parse_row(row, reader);
         for input in &row.inputs {
             excerpts.add(input);
         }

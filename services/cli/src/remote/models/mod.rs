@@ -8,6 +8,7 @@ mod content;
 mod effects;
 mod excerpts;
 mod expected;
+mod groups;
 mod replace;
 mod table;
 mod verify;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use checkpoint::HubOptions;
 use client::{Client, Score, ScoreFailure};
 use gateway::ScoreDifferences;
-use job::{InputRow, ScoreOutcome, ScoredRow, ScoredRows, ScoringJob};
+use job::{ScoreOutcome, ScoredRow, ScoredRows, ScoringJob};
 use proto::v1::{self, ComparedConversation, VersionComparison};
 use protocol::{Precision, ScoreErrors};
 use records::{Rows, Unparsed};
@@ -16,7 +16,9 @@ use records::{Rows, Unparsed};
 use super::args::{ServedModel, VerifyArgs};
 use super::compare;
 use super::effects::Trial;
+use super::excerpts::RowExcerpts;
 use super::expected::{ExpectedColumn, ExpectedRow};
+use super::groups::Groups;
 use crate::score::{explain_client_error, explain_job_error, row_reader};
 use crate::{connection, screen, sources};
 
@@ -30,7 +32,7 @@ enum ReferenceScores {
     /// Those in the file.
     Expected(ExpectedColumn, Box<dyn Iterator<Item = Unparsed> + Send>),
     /// Those of the served version.
-    Served { rows: Box<ScoredRows<InputRow>>, generation: u64 },
+    Served { rows: Box<ScoredRows<RowExcerpts>>, generation: u64 },
 }
 
 /// The references of a row.
@@ -46,7 +48,7 @@ struct ReferenceRow {
 /// The findings so far.
 #[derive(Default)]
 struct Verification {
-    differences: ScoreDifferences,
+    groups: Groups<Vec<ComparedConversation>>,
     all: ScoreErrors,
     without_tolerance: ScoreErrors,
     /// The largest difference that exceeds its tolerance, and a description of it.
@@ -73,11 +75,11 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
                  is nothing to compare: name another generation, or a file from `assay score --with-input`",
                 args.file.display()
             );
-            ReferenceScores::Served { rows: start_scoring(client, &files, args)?.into(), generation: served }
+            ReferenceScores::Served { rows: start_scoring(client, &files, &args.columns)?.into(), generation: served }
         }
     };
 
-    let mut tested = start_scoring(connect(target, options(generation)).await?, &files, args)?;
+    let mut tested = start_scoring(connect(target, options(generation)).await?, &files, &args.columns)?;
     let mut verification = Verification::default();
     let hint =
         if matches!(reference, ReferenceScores::Expected(ExpectedColumn::KnownAnswers, _)) { COLUMN_HINT } else { "" };
@@ -86,13 +88,11 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
         added.map_err(|error| if hint.is_empty() { error } else { anyhow!("{error:#}{hint}") })?;
     }
 
+    let mut differences = ScoreDifferences::default();
+    verification.groups.list.iter().for_each(|group| differences.add_group(group, true));
     let failed = verification.failed;
-    let comparison = VersionComparison {
-        generation,
-        served: reference.generation(),
-        failed,
-        ..verification.differences.comparison()
-    };
+    let comparison =
+        VersionComparison { generation, served: reference.generation(), failed, ..differences.comparison() };
     let text =
         if json { serde_json::to_string_pretty(&comparison)? + "\n" } else { compare::format_comparison(&comparison) };
     screen::print(&text)?;
@@ -106,8 +106,11 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
 }
 
 /// Returns the score or the fallback reward, or else the reason why there is neither.
-fn reward_of(outcome: ScoreOutcome) -> Result<f32, String> {
-    outcome.map_or_else(|failure| failure.substitute.ok_or(failure.message), |score| Ok(score.score))
+fn reward_of(outcome: &ScoreOutcome) -> Result<f32, String> {
+    match outcome {
+        Ok(score) => Ok(score.score),
+        Err(failure) => failure.substitute.ok_or_else(|| failure.message.clone()),
+    }
 }
 
 /// Rounds a difference as the table does, unless that would hide it.
@@ -126,16 +129,30 @@ pub(super) async fn connect(target: &ServedModel, request_options: v1::Options) 
     Client::connect(target.gateways.endpoints()?, options).await.map_err(explain_client_error)
 }
 
-fn start_scoring(client: Client, files: &[PathBuf], args: &VerifyArgs) -> Result<ScoredRows<InputRow>> {
-    let reader = row_reader(&client, args.columns.clone());
-    let rows = read_rows(files).map(move |row| job::parse_row(row, &reader));
+/// Scores the rows of the files, each tagged with its group.
+pub(super) fn start_scoring(
+    client: Client,
+    files: &[PathBuf],
+    columns: &[(String, String)],
+) -> Result<ScoredRows<RowExcerpts>> {
+    let reader = row_reader(&client, columns.to_vec());
+    // these scores compare a response only with the others of its row
+    let is_relative =
+        client.model().keeps_groups || (client.model().compares_responses && client.model().judge.is_empty());
+    let rows = read_rows(files).map(move |row| {
+        let mut row = RowExcerpts::parse_row(row, &reader);
+        if is_relative {
+            row.tag.group = None;
+        }
+        row
+    });
     Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
 }
 
 // === impl Verification ===
 
 impl Verification {
-    fn add_row(&mut self, row: ScoredRow<InputRow>, reference: ReferenceRow) -> Result<()> {
+    fn add_row(&mut self, row: ScoredRow<RowExcerpts>, reference: ReferenceRow) -> Result<()> {
         let place = row.tag.place;
         let ReferenceRow { mut scores, fallbacks, tolerance } = reference;
         // a table has as many columns as its longest row needs
@@ -143,15 +160,15 @@ impl Verification {
         ensure!(scores.len() == row.outcomes.len(), "{place}: expected {} scores", row.outcomes.len());
 
         let mut group = Vec::with_capacity(scores.len());
-        for ((conversation, outcome), reference) in (0_u32..).zip(row.outcomes).zip(scores) {
-            let (Ok(Score { tokens, .. }) | Err(ScoreFailure { tokens, .. })) = outcome;
+        for ((conversation, outcome), reference) in (0_u32..).zip(&row.outcomes).zip(scores) {
+            let (Ok(Score { tokens, .. }) | Err(ScoreFailure { tokens, .. })) = *outcome;
             let is_computed = outcome.as_ref().is_ok_and(|score| !score.is_fallback);
             let fallback = fallbacks.get(conversation as usize).copied().flatten().map(|reward| reward as f32);
             match (reward_of(outcome), reference) {
                 // equal fallbacks agree, but prove nothing about the weights
                 (Ok(reward), Ok(reference)) if !is_computed && reward == fallback.unwrap_or(reference) => {}
                 (Ok(reward), Ok(reference)) => group.push(ComparedConversation {
-                    request: place.to_string(),
+                    request: place.clone(),
                     conversation,
                     tokens,
                     served: reference,
@@ -165,7 +182,7 @@ impl Verification {
             }
         }
         group.iter().for_each(|conversation| self.judge(conversation, tolerance));
-        self.differences.add(group, true);
+        self.groups.of_row(row.tag.group, &row.outcomes).extend(group);
         Ok(())
     }
 
@@ -191,7 +208,7 @@ impl Verification {
         match &self.first_failure {
             Some(first) => problems
                 .push(format!("conversations without a score to compare: {}; the first is {first}", self.failed)),
-            None if self.differences.count() == 0 => {
+            None if self.groups.list.iter().all(Vec::is_empty) => {
                 problems.push("the file has no conversation to compare".to_owned())
             }
             None => {}
@@ -229,7 +246,7 @@ impl ReferenceScores {
             }
             Self::Served { rows, .. } => {
                 let row = rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
-                let scores = row.outcomes.into_iter().map(reward_of);
+                let scores = row.outcomes.iter().map(reward_of);
                 Ok(ReferenceRow { scores: scores.collect(), fallbacks: Vec::new(), tolerance: Some(args.tolerance) })
             }
         }

@@ -3,15 +3,13 @@
 //! learn differently.
 
 use std::fmt::Write as _;
-use std::mem;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result, ensure};
 use checkpoint::HubOptions;
-use client::Client;
 use gateway::ScoreDifferences;
-use job::{ScoredRow, ScoredRows, ScoringJob};
+use job::ScoredRow;
 use proto::v1::{self, ComparedConversation, VersionComparison};
 use serde::Serialize;
 
@@ -19,18 +17,17 @@ use super::args::{FileComparison, ServedModel};
 use super::compare::format_differences;
 use super::effects::Trial;
 use super::excerpts::RowExcerpts;
-use super::verify::{connect, read_rows};
-use crate::score::{explain_job_error, request_options, row_reader};
+use super::groups::Groups;
+use super::verify::{connect, read_rows, start_scoring};
+use crate::score::{explain_job_error, request_options};
 use crate::screen::visible;
-use crate::{connection, screen, sources};
+use crate::{screen, sources};
 
 /// The result of the command.
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct WinnerReport {
     #[serde(flatten)]
     comparison: VersionComparison,
-    /// Number of prompts with two or more scored responses.
-    groups: u64,
     changed_groups: u64,
     /// The groups in which the former winner has fallen furthest behind.
     changes: Vec<WinnerChange>,
@@ -51,21 +48,16 @@ struct ComparedResponse {
     text: String,
 }
 
-/// Collects rows into groups, and groups into a report.
+/// Collects rows into groups.
 #[derive(Default)]
 struct WinnerTally {
-    report: WinnerReport,
-    differences: ScoreDifferences,
-    max_changes: usize,
-    open_group: OpenGroup,
+    groups: Groups<ComparedGroup>,
     failed: u64,
     first_failure: Option<String>,
 }
 
-/// The group that the next row may continue.
 #[derive(Default)]
-struct OpenGroup {
-    id: Option<String>,
+struct ComparedGroup {
     prompt: String,
     responses: Vec<ComparedResponse>,
 }
@@ -90,19 +82,28 @@ pub(super) async fn run(
         None => connect(0).await?.model().generation,
     };
     ensure!(served != generation, "generation {generation} is served: name another one of `assay models list`");
-    let mut served_rows = start_scoring(connect(served).await?, &files, args)?;
-    let mut compared_rows = start_scoring(connect(generation).await?, &files, args)?;
+    let mut served_rows = start_scoring(connect(served).await?, &files, &args.columns)?;
+    let mut compared_rows = start_scoring(connect(generation).await?, &files, &args.columns)?;
 
-    let mut tally = WinnerTally { max_changes: args.show, ..WinnerTally::default() };
+    let mut tally = WinnerTally::default();
     while let Some(compared_row) = compared_rows.next().await.map_err(explain_job_error)? {
         let served_row = served_rows.next().await.map_err(explain_job_error)?.context("the file has changed")?;
         tally.add_row(served_row, compared_row);
     }
-    tally.close_group();
+
+    let mut differences = ScoreDifferences::default();
+    let mut changes = Vec::new();
+    for ComparedGroup { prompt, responses } in tally.groups.list {
+        differences.add_group(&Vec::from_iter(responses.iter().map(|response| response.scores.clone())), true);
+        changes.extend(WinnerChange::find(prompt, &responses));
+    }
+    let changed_groups = changes.len() as u64;
+    changes.sort_by(|a, b| b.lead().total_cmp(&a.lead()));
+    changes.truncate(args.show);
 
     let failed = tally.failed;
-    let comparison = VersionComparison { generation, served, failed, ..tally.differences.comparison() };
-    let report = WinnerReport { comparison, ..tally.report };
+    let comparison = VersionComparison { generation, served, failed, ..differences.comparison() };
+    let report = WinnerReport { comparison, changed_groups, changes };
     screen::print(&if json { serde_json::to_string_pretty(&report)? + "\n" } else { report.format() })?;
 
     if let Some(first) = tally.first_failure {
@@ -111,20 +112,14 @@ pub(super) async fn run(
     Ok(if report.comparison.conversations > 0 { ExitCode::SUCCESS } else { ExitCode::from(crate::EXIT_SOME_FAILED) })
 }
 
-fn start_scoring(client: Client, files: &[PathBuf], args: &FileComparison) -> Result<ScoredRows<RowExcerpts>> {
-    let reader = row_reader(&client, args.columns.clone());
-    let rows = read_rows(files).map(move |row| RowExcerpts::parse_row(row, &reader));
-    Ok(ScoringJob::new(client, connection::TOO_LONG_HINT).start(rows)?)
-}
-
 // === impl WinnerTally ===
 
 impl WinnerTally {
     fn add_row(&mut self, served: ScoredRow<RowExcerpts>, compared: ScoredRow<RowExcerpts>) {
         let RowExcerpts { place, group, prompt, responses } = compared.tag;
-        if group.is_none() || group != self.open_group.id {
-            self.close_group();
-            self.open_group = OpenGroup { id: group, prompt, responses: Vec::new() };
+        let group = self.groups.of_row(group, &compared.outcomes);
+        if group.responses.is_empty() {
+            group.prompt = prompt;
         }
 
         let outcomes = served.outcomes.into_iter().zip(compared.outcomes);
@@ -139,7 +134,7 @@ impl WinnerTally {
                         compared: compared.score,
                         ..ComparedConversation::default()
                     };
-                    self.open_group.responses.push(ComparedResponse { scores, text });
+                    group.responses.push(ComparedResponse { scores, text });
                 }
                 (Err(failure), _) | (_, Err(failure)) => {
                     self.failed += 1;
@@ -147,18 +142,6 @@ impl WinnerTally {
                 }
             }
         }
-    }
-
-    fn close_group(&mut self) {
-        let OpenGroup { prompt, responses, .. } = mem::take(&mut self.open_group);
-        self.differences.add(responses.iter().map(|response| response.scores.clone()).collect(), true);
-        self.report.groups += u64::from(responses.len() > 1);
-
-        let Some(change) = WinnerChange::find(prompt, &responses) else { return };
-        self.report.changed_groups += 1;
-        let changes = &mut self.report.changes;
-        changes.insert(changes.partition_point(|other| other.lead() >= change.lead()), change);
-        changes.truncate(self.max_changes);
     }
 }
 
@@ -187,7 +170,9 @@ impl WinnerChange {
 impl WinnerReport {
     fn format(&self) -> String {
         let mut text = format_differences(&self.comparison);
-        let _ = write!(text, "\nanother response wins in {} of {} groups", self.changed_groups, self.groups);
+        let Some(groups @ 1..) = self.comparison.groups else { return text };
+
+        let _ = write!(text, "\nanother response wins in {} of {groups} groups", self.changed_groups);
         if (self.changes.len() as u64) < self.changed_groups {
             let _ = write!(text, " (--show {} lists all)", self.changed_groups);
         }

@@ -24,7 +24,24 @@ fn differences_report_mean_deviation_and_maximum() {
     let VersionComparison { conversations, mean, deviation, greatest, .. } = differences.comparison();
     assert_eq!((conversations, greatest), (3, 3.0));
     assert!((mean - 2.0 / 3.0).abs() < 1e-12 && (deviation - (19.0_f64 / 3.0).sqrt()).abs() < 1e-12, "{deviation}");
-    assert_eq!(ScoreDifferences::default().comparison(), VersionComparison::default());
+    assert_eq!(
+        ScoreDifferences::default().comparison(),
+        VersionComparison { groups: Some(0), ..VersionComparison::default() }
+    );
+}
+
+#[test]
+fn advantages_ignore_the_mean_of_a_group_and_single_conversations() {
+    let mut differences = ScoreDifferences::default();
+    // the advantages -2, -1, 3 become -2, 1, 1
+    differences.add_group(&[scored("a", 0.0, 8.0), scored("b", 1.0, 11.0), scored("c", 5.0, 11.0)], true);
+    differences.add_group(&[scored("d", 0.1, 0.7), scored("e", 0.1, 0.7), scored("f", 0.1, 0.7)], true);
+    differences.add_group(&[scored("g", 9.0, -9.0)], true);
+
+    let VersionComparison { groups, advantages, flipped_advantages, group_spread, group_error, .. } =
+        differences.comparison();
+    assert_eq!((groups, advantages, flipped_advantages), (Some(2), 6, 1));
+    assert_eq!((group_spread, group_error), ((14.0_f64 / 6.0).sqrt(), (8.0_f64 / 6.0).sqrt()));
 }
 
 #[test]

@@ -491,6 +491,16 @@ impl LinkError {
     }
 }
 
+// === impl RankView ===
+
+impl RankView {
+    /// Returns the dtype in its numerics, such as `int8` in `cuda NVIDIA H200 int8 kernels=4`; empty if it is not known.
+    pub fn dtype(&self) -> &str {
+        let mut words = self.details.iter().flat_map(|details| details.numerics.split(' '));
+        words.find(|word| ["f32", "bf16", "f16"].contains(word) || word.starts_with("int")).unwrap_or_default()
+    }
+}
+
 // === impl ReplicaView ===
 
 impl ReplicaView {

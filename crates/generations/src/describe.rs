@@ -23,9 +23,10 @@ pub fn describe_versions(record: &ModelRecord, observed: &Observed) -> v1::Model
             versions.entry(*generation).or_default();
         }
     }
-    for (generation, ObservedVersion { fingerprint, replicas, ready, problems, .. }) in &observed.versions {
+    for (generation, ObservedVersion { fingerprint, dtype, replicas, ready, problems, .. }) in &observed.versions {
         let version = versions.entry(*generation).or_default();
         version.fingerprint.clone_from(fingerprint);
+        version.dtype.clone_from(dtype);
         version.replicas = *replicas;
         version.replicas_ready = *ready;
         version.problems.clone_from(problems);

@@ -35,6 +35,8 @@ pub(crate) struct HeldVersion {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ObservedVersion {
     pub(crate) fingerprint: String,
+    /// The dtype of the replicas with that fingerprint; empty if it is not known.
+    pub dtype: String,
     /// Number of replicas that hold or load it.
     pub replicas: u32,
     /// Number of those that accept work.
@@ -68,6 +70,7 @@ impl Observed {
             // a replica that stands by may have other weights
             if version.fingerprint.is_empty() || matches!(replica.role, ReplicaRole::Ready) {
                 version.fingerprint = first_rank.version.fingerprint.to_string();
+                first_rank.dtype().clone_into(&mut version.dtype);
             }
 
             let problems = replica.ranks.values().map(|rank| &rank.problem).filter(|problem| !problem.is_empty());

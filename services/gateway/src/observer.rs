@@ -234,6 +234,13 @@ impl Observer {
             let serving = model.watcher.serving();
             let mut observation = model.watcher.observe().await.unwrap_or_default();
             observation.waiting.retain(|waiting| is_visible(&waiting.tenant));
+            let mut ranks = observation
+                .replicas
+                .iter()
+                .filter(|replica| replica.model == *name)
+                .flat_map(|replica| replica.ranks.values());
+            let served_rank = ranks.find(|rank| serving.version.as_ref() == Some(&rank.version));
+            let dtype = served_rank.map_or("", RankView::dtype).to_owned();
 
             for replica in observation.vanished.drain(..).map(|(view, _)| view).chain(observation.replicas.drain(..)) {
                 // each model's core lists all replicas; the entry of the replica's own model has more detail
@@ -244,7 +251,7 @@ impl Observer {
             }
             let is_asleep = serving.ready == 0 && self.facts.is_asleep(name);
             let statuses = model.adapters.iter().map(|adapter| model.status(name, adapter, &serving, &observation));
-            models.extend(statuses.map(|status| v1::ModelStatus { is_asleep, ..status }));
+            models.extend(statuses.map(|status| v1::ModelStatus { is_asleep, dtype: dtype.clone(), ..status }));
         }
         models.sort_by(|a, b| a.name.cmp(&b.name));
         (models, replicas.into_values().collect())

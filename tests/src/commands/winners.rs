@@ -59,7 +59,7 @@ fn compare_shows_the_groups_whose_winner_changes() {
 }
 
 #[test]
-fn rows_with_one_response_are_grouped_by_their_prompt() {
+fn comparisons_name_the_dtype_and_group_single_responses_by_their_prompt() {
     let prompts = Vec::from_iter((0..GROUPS).map(|number| format!("Is it {}?", number * 137)));
     let mut work = Workdir::with_rows(prompts.iter().map(|prompt| json!({ "prompt": prompt, "responses": RESPONSES })));
     // the rows of a group are not adjacent
@@ -72,6 +72,17 @@ fn rows_with_one_response_are_grouped_by_their_prompt() {
     let server = work.serve(&format!("{} --dtype int8", golden("qwen3_5").display()));
     work.url = Some(server.url());
     work.run(&format!("models load --adapter {}", golden("adapters/qwen3_5-lora").display()));
+
+    for command in [
+        "status",
+        "models list",
+        "models verify 2 --tolerance 99 rows.jsonl",
+        "models compare 2 --input rows.jsonl",
+        "models compare 2 --duration 1ms",
+    ] {
+        work.check(command, 0, "  int8");
+        work.check(&format!("{command} --json"), 0, r#""dtype": "int8""#);
+    }
 
     for command in ["models verify 2 --tolerance 99", "models compare 2 --show 0 --input"] {
         let figures = |file: &str| {

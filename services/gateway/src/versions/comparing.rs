@@ -32,6 +32,8 @@ struct LiveComparison {
     generation: u64,
     /// The generation that was served at the start.
     served: u64,
+    /// The dtypes of both generations.
+    dtypes: [String; 2],
     /// Number of conversations after which it ends.
     max_conversations: u64,
     duration: Duration,
@@ -123,8 +125,9 @@ impl Versions {
             return Err(Problem::bad_request("generation", message));
         }
 
+        let versions = observe(&model).await.versions;
         // only the record knows it while replicas sleep, restart, or have not begun to load it
-        if !observe(&model).await.versions.contains_key(&generation)
+        if !versions.contains_key(&generation)
             && self.read_record(&model).await.is_ok_and(|(_, record)| !record.expects(generation))
         {
             let message = format!("no version has the generation {generation}: `assay models list` shows them");
@@ -142,6 +145,8 @@ impl Versions {
             account,
             generation,
             served,
+            dtypes: [generation, served]
+                .map(|number| versions.get(&number).map(|it| it.dtype.clone()).unwrap_or_default()),
             max_conversations: if conversations == 0 { DEFAULT_CONVERSATIONS } else { conversations },
             duration: if seconds == 0.0 { DEFAULT_DURATION } else { Duration::from_secs_f64(seconds) },
             samples,
@@ -240,7 +245,10 @@ impl LiveComparison {
     }
 
     fn report(&self, problem: EndReason) -> v1::VersionComparison {
+        let [dtype, served_dtype] = self.dtypes.clone();
         v1::VersionComparison {
+            dtype,
+            served_dtype,
             generation: self.generation,
             served: self.served,
             skipped: self.skipped + self.samples.skipped(),

@@ -69,6 +69,15 @@ pub(super) fn format_differences(comparison: &VersionComparison) -> String {
     let mut text = format!("generation {generation}, compared with {reference}\n\n");
 
     let mut rows = table(&["", ""], &[]);
+    let VersionComparison { dtype, served_dtype, .. } = comparison;
+    if !dtype.is_empty() {
+        let is_same = served_dtype.is_empty() || served_dtype == dtype;
+        rows.add_row([
+            "dtype",
+            &if is_same { dtype.clone() } else { format!("{dtype}, compared with {served_dtype}") },
+        ]);
+    }
+
     let VersionComparison { mean, deviation, greatest, pairs, agreement, .. } = *comparison;
     let omissions = match (skipped, failed) {
         (0, 0) => String::new(),

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 
 use anyhow::{Result, ensure};
 use gateway::name_keys;
-use proto::v1::{ListVersionsRequest, ListVersionsResponse, ModelVersions, PinnedKey, RewardEffect};
+use proto::v1::{ListVersionsRequest, ListVersionsResponse, ModelVersions, PinnedKey, RewardEffect, VersionComparison};
 
 use super::args::ServedModel;
 use super::client::{ModelClient, find_version};
@@ -17,6 +17,8 @@ pub(super) struct Trial {
     pub(super) scored_as: String,
     /// The served generation of the weights, if the caller may list it.
     pub(super) served: Option<u64>,
+    /// The dtype of each generation, as far as the caller may see it.
+    dtypes: BTreeMap<u64, String>,
 }
 
 /// Returns the generation that is served, or will be after a sleep.
@@ -149,7 +151,14 @@ impl Trial {
     pub(super) async fn prepare(target: &ServedModel, generation: u64) -> Result<Self> {
         let client = ModelClient::connect(&target.gateways, &target.model).await?;
         // scoring needs neither etcd nor replicas with versions, and it explains a wrong name
-        let Ok(versions) = client.versions().await else { return Ok(Self { scored_as: client.model, served: None }) };
+        let Ok(versions) = client.versions().await else {
+            let mut models = client.gateway().status().await.unwrap_or_default().models;
+            if models.len() > 1 {
+                models.retain(|model| model.name == client.model);
+            }
+            let dtypes = models.into_iter().map(|model| (model.generation, model.dtype));
+            return Ok(Self { dtypes: dtypes.collect(), scored_as: client.model, served: None });
+        };
 
         let served = served_generation(&versions);
         let loaded = Vec::from_iter(versions.versions.iter().map(|version| version.generation.to_string()));
@@ -166,6 +175,13 @@ impl Trial {
             }
             None => client.model,
         };
-        Ok(Self { scored_as, served: (served > 0).then_some(served) })
+        let dtypes = versions.versions.into_iter().map(|version| (version.generation, version.dtype));
+        Ok(Self { scored_as, served: (served > 0).then_some(served), dtypes: dtypes.collect() })
+    }
+
+    /// Adds the dtypes of its generations to a comparison.
+    pub(super) fn with_dtypes(&self, comparison: VersionComparison) -> VersionComparison {
+        let dtype = |generation| self.dtypes.get(&generation).cloned().unwrap_or_default();
+        VersionComparison { dtype: dtype(comparison.generation), served_dtype: dtype(comparison.served), ..comparison }
     }
 }

@@ -9,7 +9,7 @@ use crate::screen::{render_table, short_fingerprint, table};
 
 /// Formats the versions, their problems, and the latest changes.
 pub(super) fn format_versions(versions: &ModelVersions) -> String {
-    let mut rows = table(&["GENERATION", "STATE", "REPLICAS", "READY", "FINGERPRINT", "WEIGHTS"], &[0, 2, 3]);
+    let mut rows = table(&["GENERATION", "STATE", "REPLICAS", "READY", "FINGERPRINT", "DTYPE", "WEIGHTS"], &[0, 2, 3]);
     for version in &versions.versions {
         rows.add_row([
             version.generation.to_string(),
@@ -17,6 +17,7 @@ pub(super) fn format_versions(versions: &ModelVersions) -> String {
             version.replicas.to_string(),
             version.replicas_ready.to_string(),
             short_fingerprint(&version.fingerprint).to_owned(),
+            version.dtype.clone(),
             weights(version),
         ]);
     }
@@ -89,6 +90,7 @@ mod tests {
             replicas_ready,
             is_served: generation == 1,
             fingerprint: "0123456789abcdef".to_owned(),
+            dtype: "int8".to_owned(),
             ..ModelVersion::default()
         };
         let failed = ModelVersion { problems: vec!["a+3: no such folder".to_owned()], ..version(3, "/c", 0) };
@@ -108,10 +110,10 @@ mod tests {
         let expected = "\
 model m
 
-GENERATION  STATE   REPLICAS  READY  FINGERPRINT   WEIGHTS
-         1  served         2      2  0123456789ab  as in the settings
-         2  loaded         2      2  0123456789ab  /b
-         3  failed         2      0  0123456789ab  /c
+GENERATION  STATE   REPLICAS  READY  FINGERPRINT   DTYPE  WEIGHTS
+         1  served         2      2  0123456789ab  int8   as in the settings
+         2  loaded         2      2  0123456789ab  int8   /b
+         3  failed         2      0  0123456789ab  int8   /c
 
 a+3: no such folder
 

@@ -61,14 +61,14 @@ struct Verification {
 pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs, json: bool) -> Result<ExitCode> {
     let files = sources::files(std::slice::from_ref(&args.file), &HubOptions::default())?;
     let first_row = read_rows(&files).next().with_context(|| format!("{} has no rows", args.file.display()))?;
-    let Trial { scored_as, served } = Trial::prepare(target, generation).await?;
-    let options = |generation| v1::Options { model: scored_as.clone(), generation, ..v1::Options::default() };
+    let trial = Trial::prepare(target, generation).await?;
+    let options = |generation| v1::Options { model: trial.scored_as.clone(), generation, ..v1::Options::default() };
 
     let mut reference = match first_row.parse().ok().and_then(|row| ExpectedColumn::find(&row, &target.model)) {
         Some(column) => ReferenceScores::Expected(column, Box::new(read_rows(&files))),
         None => {
-            let client = connect(target, options(served.unwrap_or(SERVED_GENERATION))).await?;
-            let served = served.unwrap_or(client.model().generation);
+            let client = connect(target, options(trial.served.unwrap_or(SERVED_GENERATION))).await?;
+            let served = trial.served.unwrap_or(client.model().generation);
             ensure!(
                 ![served, SERVED_GENERATION].contains(&generation),
                 "generation {generation} is served, and the first row of {} has neither `expected` nor `scores`, so there \
@@ -91,8 +91,12 @@ pub(super) async fn run(target: &ServedModel, generation: u64, args: &VerifyArgs
     let mut differences = ScoreDifferences::default();
     verification.groups.list.iter().for_each(|group| differences.add_group(group, true));
     let failed = verification.failed;
-    let comparison =
-        VersionComparison { generation, served: reference.generation(), failed, ..differences.comparison() };
+    let comparison = trial.with_dtypes(VersionComparison {
+        generation,
+        served: reference.generation(),
+        failed,
+        ..differences.comparison()
+    });
     let text =
         if json { serde_json::to_string_pretty(&comparison)? + "\n" } else { compare::format_comparison(&comparison) };
     screen::print(&text)?;

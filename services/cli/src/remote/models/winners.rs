@@ -73,11 +73,11 @@ pub(super) async fn run(
     let files = sources::files(&[input.to_owned()], &HubOptions::default())?;
     ensure!(read_rows(&files).next().is_some(), "{} has no rows", input.display());
 
-    let Trial { scored_as, served } = Trial::prepare(target, generation).await?;
+    let trial = Trial::prepare(target, generation).await?;
     let connect = async |generation| {
-        connect(target, v1::Options { generation, ..request_options(&scored_as, &args.limits) }).await
+        connect(target, v1::Options { generation, ..request_options(&trial.scored_as, &args.limits) }).await
     };
-    let served = match served {
+    let served = match trial.served {
         Some(served) => served,
         None => connect(0).await?.model().generation,
     };
@@ -102,7 +102,7 @@ pub(super) async fn run(
     changes.truncate(args.show);
 
     let failed = tally.failed;
-    let comparison = VersionComparison { generation, served, failed, ..differences.comparison() };
+    let comparison = trial.with_dtypes(VersionComparison { generation, served, failed, ..differences.comparison() });
     let report = WinnerReport { comparison, changed_groups, changes };
     screen::print(&if json { serde_json::to_string_pretty(&report)? + "\n" } else { report.format() })?;
 

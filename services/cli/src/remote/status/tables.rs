@@ -55,8 +55,10 @@ fn warnings(status: &GetStatusResponse) -> String {
 }
 
 fn models_table(status: &GetStatusResponse) -> Option<Table> {
-    let header =
-        ["MODEL", "GENERATION", "FINGERPRINT", "READY", "STANDBY", "OPEN", "WAITING", "SENT", "TOKENS/S", "RETRIED"];
+    let header = [
+        "MODEL", "GENERATION", "FINGERPRINT", "READY", "STANDBY", "OPEN", "WAITING", "SENT", "TOKENS/S", "RETRIED",
+        "DTYPE",
+    ];
     let mut table = table(&header, &[1, 3, 4, 5, 6, 7, 8, 9]);
     for model in &status.models {
         table.add_row([
@@ -70,6 +72,7 @@ fn models_table(status: &GetStatusResponse) -> Option<Table> {
             model.sent_tokens.to_string(),
             format!("{:.0}", model.tokens_per_second),
             model.retried.to_string(),
+            model.dtype.clone(),
         ]);
     }
     (!status.models.is_empty()).then_some(table)

@@ -7,6 +7,7 @@ pub(super) fn example_status() -> v1::GetStatusResponse {
         name: "skywork".to_owned(),
         max_length: 4096,
         is_asleep: false,
+        dtype: "int8".to_owned(),
         max_accepted_length: 4096,
         generation: 3,
         fingerprint: "0123456789abcdef0123".to_owned(),

@@ -8,8 +8,8 @@ fn the_status_renders_as_four_tables() {
     let expected = "\
 gateway gw-0
 
-MODEL    GENERATION  FINGERPRINT   READY  STANDBY  OPEN  WAITING  SENT  TOKENS/S  RETRIED
-skywork           3  0123456789ab      1        2    40    12000   800      1234        1
+MODEL    GENERATION  FINGERPRINT   READY  STANDBY  OPEN  WAITING  SENT  TOKENS/S  RETRIED  DTYPE
+skywork           3  0123456789ab      1        2    40    12000   800      1234        1  int8
 
 REPLICA  MODEL    STATE  EPOCH  RANKS                     ADDRESS         TOKENS/S  REASON
 r0       skywork  ready      7  2/2 serving               10.0.0.1:50061      1300  9 times slower than others

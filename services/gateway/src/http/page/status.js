@@ -138,6 +138,7 @@ function drawModel(model) {
     entry("generation", model.generation || "none yet"),
     ...(ownGeneration && ownGeneration !== model.generation ? [entry("generation for this key", ownGeneration)] : []),
     entry("fingerprint", fingerprint),
+    entry("dtype", model.dtype || "not known"),
     entry("replicas ready", model.replicas_ready),
     entry("replicas on standby", model.replicas_standby),
     entry("token limit", count(model.max_accepted_length)),

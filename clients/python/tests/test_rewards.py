@@ -197,7 +197,7 @@ def test_a_promotion_is_an_error(adapter: Adapter, gateway: Gateway) -> None:
     reward = adapter()
     reward()
     gateway.score = lambda text: scored(text) | {"fingerprint": "f2"}
-    with pytest.raises(FingerprintError, match=r"promoted.*mixed_fingerprints=True"):
+    with pytest.raises(FingerprintError, match=r"promoted.*dtype.*mixed_fingerprints=True"):
         reward()
 
 

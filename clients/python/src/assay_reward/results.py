@@ -328,7 +328,7 @@ class Fingerprints:
         if len(self.seen) > 1 and not self.mixed:
             raise FingerprintError(
                 f"scores of one run have different fingerprints, {' and '.join(sorted(self.seen))}: other weights "
-                "were promoted or the hardware has changed, and the scores cannot be compared "
+                "were promoted, or the dtype or the hardware has changed, and the scores cannot be compared "
                 "(mixed_fingerprints=True permits it)"
             )
 

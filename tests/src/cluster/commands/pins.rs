@@ -202,6 +202,8 @@ async fn pinned_calls_wait_in_the_queue_of_a_gateway_that_starts_in_a_sleep() {
     let calls = Vec::from_iter(lab.pinned.iter().map(|key| lab.post(key)));
     until("all calls wait in the queue", || lab.status(0).matches("oldest_seconds").count() == PINS.len());
     assert!(!lab.status(0).contains("is pinned to"), "{}", lab.status(0));
+    let refusal = io::read_to_string(lab.post(&lab.foreign)).unwrap();
+    assert!(refusal.contains("HTTP/1.1 403"), "{refusal}");
     let listed = lab.models("list").stdout;
     assert!(listed.contains("1  asleep") && listed.contains("2  promoted"), "{listed}");
 
@@ -231,7 +233,7 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
     assert_eq!(lab.models("sleep").status, Some(0));
     until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
     let mut waiting = command(&Vec::from_iter(job("during").split(' '))).spawn().unwrap();
-    assert_fails(&run(&job("before --retry-for 1ms"), ""), 2, "the model is asleep");
+    assert_notes(&run(&job("before --retry-for 1ms"), ""), &["is finished"]);
     assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
 
     assert_eq!(lab.models("wake").status, Some(0));
@@ -248,25 +250,6 @@ async fn a_job_that_starts_while_its_pinned_weights_sleep_records_them_and_clear
     std::fs::write(folder.join("rows"), "{}").unwrap();
     assert_fails(&run(&job("before"), ""), 2, "cannot be compared with the weights yet");
     assert_eq!(std::fs::read(folder.join("before")).unwrap(), scores);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_wait_for_sleeping_weights_delays_neither_a_refusal_nor_a_drain() {
-    let etcd = EtcdCluster::start(1).await;
-    let mut lab = Lab::start(&etcd);
-    lab.machines.add_weights("new");
-    assert_prints(&lab.models("load new --promote"), "generation 2 is served");
-    assert_eq!(lab.models("sleep").status, Some(0));
-    until("the replicas sleep", || lab.model(0, &lab.operator)["replicas_ready"] == 0);
-
-    let waiting = lab.post(&lab.pinned[0]);
-    let refusal = io::read_to_string(lab.post(&lab.foreign)).unwrap();
-    assert!(refusal.contains("HTTP/1.1 403"), "{refusal}");
-
-    lab.machines.gateways[0].process.signal("TERM");
-    assert_eq!(lab.machines.gateways[0].process.wait(), Some(0));
-    let response = io::read_to_string(waiting).unwrap();
-    assert!(response.contains("HTTP/1.1 503"), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

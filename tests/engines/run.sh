@@ -24,6 +24,7 @@ for model in openai-community/gpt2 EleutherAI/pythia-14m; do
         --local-dir "$folder/tokenizers/${model#*/}"
 done
 with_engine vllm tests/golden/gemma2-v5 tests/engines/vllm_guide.py
+with_engine vllm tests/golden/gemma2-v5 tests/engines/vllm_ranks.py "--data-parallel-size 2"
 
 $python tests/engines/spread_model.py $folder/spread
 with_engine vllm $folder/spread tests/engines/vllm_bf16.py "--dtype bfloat16"

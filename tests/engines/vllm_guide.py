@@ -134,6 +134,9 @@ def proxy(classify: Callable[[Any], Any]) -> Iterator[str]:
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
+            if self.path == "/metrics":
+                self.send_error(404)
+                return
             body = json.loads(self.rfile.read(int(self.headers["content-length"] or 0)) or "null")
             answer = classify(body) if self.path == "/classify" else fetch(VLLM + self.path, body)
             self.send_response(200)

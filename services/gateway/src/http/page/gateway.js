@@ -4,6 +4,7 @@ const STATUS_TIMEOUT_MS = 4000;
 // Time without any data after which a long download fails.
 const STALL_TIMEOUT_MS = 60000;
 const KEY = "assay-key";
+let downloadedAt = -Infinity; // when a long download has last got data
 const signed = (headers = {}) => {
   const key = sessionStorage.getItem(KEY);
   return key ? { ...headers, authorization: "Bearer " + key } : headers;
@@ -26,6 +27,7 @@ async function* fetchLines(path, parameters, controller) {
     controller.signal.throwIfAborted();
     clearTimeout(timer);
     timer = watch();
+    downloadedAt = performance.now();
     const lines = (rest + chunk.value).split("\n");
     rest = lines.pop();
     yield* lines;

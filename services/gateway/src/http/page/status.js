@@ -28,8 +28,12 @@ async function look() {
     heard = Date.now() / 1000;
     reachable(null);
   } catch (error) {
-    listings = new Map(); // the gateway may come back with other models
-    reachable(error.name === "TimeoutError" ? "it does not answer" : error.message);
+    const isLate = error.name === "TimeoutError";
+    // on a slow link, the status can wait behind a download
+    if (!isLate || performance.now() - downloadedAt > STATUS_TIMEOUT_MS) {
+      listings = new Map(); // the gateway may come back with other models
+      reachable(isLate ? "it does not answer" : error.message);
+    }
   }
   setTimeout(look, EVERY);
 }

@@ -113,9 +113,14 @@ impl CallOptions {
         self
     }
 
+    /// Returns the generation that the pin of the caller's key has selected.
+    pub(super) fn pinned_generation(&self) -> Option<u64> {
+        self.models.iter().find_map(|model| model.pinned_generation)
+    }
+
     /// Returns the weights of each model, if the pin of the caller's key selects a generation.
     pub(super) fn pinned_weights(&self) -> Option<Vec<Version>> {
-        self.reward.loaded_weights(self.models.iter().find_map(|model| model.pinned_generation)?)
+        self.reward.loaded_weights(self.pinned_generation()?)
     }
 
     /// Returns the options that also suit another model.

@@ -39,11 +39,15 @@ impl ScoringService {
     ) -> Result<(), Problem> {
         let Some(key) = caller.key.as_ref().map(|authenticated| &authenticated.key) else { return Ok(()) };
         let Some(pinned) = &key.policy.reward_digest else { return Ok(()) };
-        if options.pinned_weights().is_some_and(|pinned| scored_with.is_none_or(|weights| weights == pinned)) {
+        let reward = &options.reward;
+
+        // the generation may have come to stand for other files or numerics while the call waited
+        if options.pinned_generation().is_some_and(|generation| self.apply_pin(key, reward).fits(generation))
+            && (scored_with.is_none() || scored_with == options.pinned_weights().as_deref())
+        {
             return Ok(());
         }
 
-        let reward = &options.reward;
         let whole = self.whole_of(reward);
         let problem = match DigestMatch::new(pinned.as_str(), reward, whole) {
             _ if scored_with.is_some() && scored_with != reward.served_weights().as_deref() => {

@@ -72,9 +72,6 @@ impl ScoringService {
             backend.wait_for_generation(options.min_generation, caller.deadline).await?;
         }
 
-        let pinned_options = self.pinned_options(caller, options);
-        let options = pinned_options.as_deref().unwrap_or(options);
-
         let request = &*caller.request_id;
         tracing::debug!(
             request,
@@ -83,7 +80,7 @@ impl ScoringService {
             items = inputs.len(),
             "call received"
         );
-        let result = self.answer_call(caller, options, inputs, lane).instrument(caller.span.clone()).await;
+        let result = self.answer_with_pin(caller, options, inputs, lane).instrument(caller.span.clone()).await;
         match &result {
             Ok(call) => tracing::debug!(request, results = ?count_results(&call.answers), "call answered"),
             Err(problem) => tracing::debug!(request, reason = problem.code.word(), "call refused"),
@@ -93,6 +90,29 @@ impl ScoringService {
             self.accounts.waits.hold(caller.tenant.as_str(), None, v1::WaitReason::KeyPin, Duration::ZERO);
         }
         result
+    }
+
+    /// Answers with the generation that the pin of the caller's key selects. If that is unloaded before the first score,
+    /// the pin may fit its successor, as with the same adapter on another base.
+    async fn answer_with_pin(
+        &self,
+        caller: &Caller,
+        options: &CallOptions,
+        inputs: Arc<[ScoreInput]>,
+        lane: &CallLane,
+    ) -> Result<CallAnswers, Problem> {
+        let mut may_repeat = true;
+        loop {
+            let pinned = self.pinned_options(caller, options);
+            let call =
+                self.answer_call(caller, pinned.as_deref().unwrap_or(options), Arc::clone(&inputs), lane).await?;
+
+            let has_score = call.answers.iter().flatten().any(|answer| answer.result.is_ok());
+            if has_score || !may_repeat || pinned.is_none_or(|pinned| pinned.pinned_weights().is_some()) {
+                return Ok(call);
+            }
+            may_repeat = false;
+        }
     }
 
     async fn answer_call(

@@ -62,6 +62,8 @@ pub struct Score {
     pub fingerprint: String,
     /// True if the response has given up, so that `score` is the fallback reward.
     pub is_fallback: bool,
+    /// True if it comes from the gateway's cache of scores.
+    pub is_cached: bool,
 }
 
 /// The reason why a conversation has no score.
@@ -207,6 +209,7 @@ fn convert_score(result: v1::Result) -> Result<Score, ScoreFailure> {
         generation: result.generation,
         fingerprint: result.fingerprint,
         is_fallback,
+        is_cached: result.cached,
     })
 }
 

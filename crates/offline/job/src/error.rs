@@ -60,7 +60,7 @@ pub enum Error {
         source: io::Error,
     },
     /// An outage or a timeout has left a run without any score.
-    #[error("no row has got a score, so {} is not replaced; the first failure: {failure}", path.display())]
+    #[error("no row has got a new score, so {} is not replaced; the first failure: {failure}", path.display())]
     NoNewScore {
         /// The existing output.
         path: PathBuf,

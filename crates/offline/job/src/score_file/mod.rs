@@ -392,8 +392,8 @@ impl RowSink for ScoreFile {
 
     fn accept(&mut self, row: ScoredRow<InputRow>) -> Result<()> {
         let line = OutputLine::new(&row, self.kind);
-        // a fallback reward needs no replica
-        let has_score = row.outcomes.iter().flatten().any(|score| !score.is_fallback);
+        // these need no replica, so the next row may well fail
+        let has_score = row.outcomes.iter().flatten().any(|score| !score.is_fallback && !score.is_cached);
         if self.postponed.as_ref().is_some_and(|start| has_score || start.lines.len() > MAX_POSTPONED_BYTES) {
             self.start()?;
         }

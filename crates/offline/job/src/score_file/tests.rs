@@ -281,7 +281,9 @@ fn a_finished_output_stays_until_there_is_a_new_score() {
         finish(vec![row_with(&[Some(1.0)])]).unwrap();
         let finished = fs::read(&path).unwrap();
 
-        let error = finish(vec![failed_row(1), row_with(&[None])]).unwrap_err();
+        let mut cached = row_with(&[Some(3.0)]);
+        cached.outcomes[0].as_mut().unwrap().is_cached = true;
+        let error = finish(vec![failed_row(1), cached, row_with(&[None])]).unwrap_err();
         assert!(matches!(error, Error::NoNewScore { .. }), "{error}");
         assert_eq!(fs::read(&path).unwrap(), finished);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);

@@ -25,6 +25,7 @@ fn score(value: f32, tokens: u32) -> Score {
         generation: 1,
         fingerprint: "f".to_owned(),
         is_fallback: false,
+        is_cached: false,
     }
 }
 

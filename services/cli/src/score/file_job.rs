@@ -243,7 +243,11 @@ impl JobFiles {
     fn begin(&mut self, header: Option<&ScoreHeader>, client: &Client) -> Result<()> {
         if let Some(header) = header {
             // a later run could not read a pipe again
-            self.scores.begin(self.input.files().is_some().then_some(header), &client.model().earlier_fingerprints)?;
+            let header = self.input.files().is_some().then_some(header);
+            if let Some(header) = header {
+                self.scores.reopen_after_outage(header, self.input.rows, client.model().max_accepted_length)?;
+            }
+            self.scores.begin(header, &client.model().earlier_fingerprints)?;
         }
         Ok(self.scores.record_readers(&client.readers())?)
     }

@@ -327,25 +327,63 @@ impl ScoreFile {
         let Some(manifest) = ScoreManifest::read(&self.path) else { return Ok(None) };
         let path = self.path.display();
 
-        let reason = if let Some(field) = first_changed_field(header, &manifest.header)? {
-            format!("was scored with a different {}", field.name)
-        } else if manifest.header.all_readers() != header.readers {
-            "was scored with another version of the reader".to_owned()
-        } else if manifest.run.rows.is_some() && manifest.run.rows != rows {
-            "has other rows".to_owned()
-        } else if manifest.with_input != self.with_input {
-            "has other columns".to_owned()
-        } else if manifest.has_temporary_failure {
-            "lacks scores because of an outage or a timeout".to_owned()
-        } else if manifest.exceeded_length.is_some_and(|length| length < accepted_length) {
-            "lacks the scores of long conversations, which the replicas may hold now".to_owned()
-        } else {
-            tracing::warn!("{path} is finished: skipping it");
-            return Ok(Some(manifest));
-        };
-        tracing::warn!("{path} {reason}: scoring it again");
+        match describe_change(&manifest, header, rows, accepted_length, self.with_input)? {
+            Some(reason) => tracing::warn!("{path} {reason}: scoring it again"),
+            None if manifest.has_temporary_failure => {
+                tracing::warn!("{path} lacks scores because of an outage or a timeout");
+            }
+            None => {
+                tracing::warn!("{path} is finished: skipping it");
+                return Ok(Some(manifest));
+            }
+        }
         Ok(None)
     }
+
+    /// Marks an output as interrupted if such a run has finished it with temporary failures, so that
+    /// [`begin`](Self::begin) keeps its scores. An output that is made at the end stays until then anyway.
+    ///
+    /// # Errors
+    /// If the mark cannot be written.
+    pub fn reopen_after_outage(
+        &self,
+        header: &ScoreHeader,
+        rows: Option<RowRange>,
+        accepted_length: u32,
+    ) -> Result<()> {
+        let has_own_lines = self.store.path() == self.path && !records::is_table_name(&self.path);
+        if has_own_lines
+            && let Some(manifest) = ScoreManifest::read(&self.path)
+            && manifest.has_temporary_failure
+            && describe_change(&manifest, header, rows, accepted_length, self.with_input)?.is_none()
+        {
+            self.store.write_sidecar(&manifest.header)?;
+        }
+        Ok(())
+    }
+}
+
+/// Says why a run would write other lines than the finished one; None if it would not, apart from outages.
+fn describe_change(
+    manifest: &ScoreManifest,
+    header: &ScoreHeader,
+    rows: Option<RowRange>,
+    accepted_length: u32,
+    with_input: bool,
+) -> Result<Option<String>> {
+    Ok(Some(if let Some(field) = first_changed_field(header, &manifest.header)? {
+        format!("was scored with a different {}", field.name)
+    } else if manifest.header.all_readers() != header.readers {
+        "was scored with another version of the reader".to_owned()
+    } else if manifest.run.rows.is_some() && manifest.run.rows != rows {
+        "has other rows".to_owned()
+    } else if manifest.with_input != with_input {
+        "has other columns".to_owned()
+    } else if manifest.exceeded_length.is_some_and(|length| length < accepted_length) {
+        "lacks the scores of long conversations, which the replicas may hold now".to_owned()
+    } else {
+        return Ok(None);
+    }))
 }
 
 /// Returns the path of the lines of an output: its own, or that of a temporary file.

@@ -243,6 +243,19 @@ fn temporary_failures_are_scored_again_and_no_score_is_dropped() {
 }
 
 #[test]
+fn an_output_that_was_finished_in_an_outage_keeps_its_scores_in_the_next_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut file = run(&folder, &[&[Some(1.0)], &[None], &[Some(3.0)]]);
+    file.finish(&JoinedInput::default()).unwrap();
+    file.write_manifest(header(), FinishedRun::default(), ScoreStats::default(), 0).unwrap();
+    drop(file);
+
+    open(&folder).reopen_after_outage(&header(), None, 0).unwrap();
+    run(&folder, &[&[Some(2.0)]]);
+    assert_eq!(stored_scores(&folder), "[1.0][2.0][3.0]");
+}
+
+#[test]
 fn a_copy_that_ends_at_any_byte_keeps_its_complete_lines_and_those_of_the_store() {
     let folder = tempfile::tempdir().unwrap();
     let [store, copy] = ["scores.jsonl", "scores.jsonl.retry"].map(|name| folder.path().join(name));

@@ -183,3 +183,14 @@ fn scored_pairs_give_the_table_of_the_model_with_its_prompts() {
     work.write("other.jsonl", &jsonl(of_rewardbench));
     work.check("eval pairs --offline-scores other.jsonl", 0, "The intervals count 3 prompts");
 }
+
+#[test]
+fn a_scored_sample_has_not_failed_on_the_other_rows() {
+    let pair =
+        |n: usize| json!({"id": n, "prompt": format!("What is {n}?"), "chosen": format!("{n}"), "rejected": "No"});
+    let work = Workdir::with_rows((0..12).map(pair));
+    work.write("sample.jsonl", &jsonl((0..6).map(pair)));
+    work.check("score model --input rows.jsonl --output all.jsonl", 0, "");
+    work.check("score model --input sample.jsonl --output some.jsonl", 0, "");
+    assert_eq!(paired_test(&work.run("eval pairs --compare all.jsonl some.jsonl")), [6, 0, 0]);
+}

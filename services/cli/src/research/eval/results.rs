@@ -84,6 +84,8 @@ pub(super) struct Results {
     positions: u64,
     /// The number of each comparison whose row has a prompt, with the hash of that prompt.
     prompts: Vec<(u64, u64)>,
+    /// True if `assay score` has written the file as it is.
+    is_as_scored: bool,
     /// The columns of the pairs beside the scores.
     columns: Columns,
     /// Published results without individual scores.
@@ -99,7 +101,8 @@ impl Results {
         let file = FinishedFile::open(if path.is_dir() { path.join(SCORES_FILE) } else { path.to_owned() });
         let scored_file = ScoredFile::new(&file, &columns.names().pairs, None);
 
-        let mut results = Self { columns: pair_columns(&scored_file), ..Self::new(path) };
+        let is_as_scored = file.manifest.is_some() && !file.is_edited;
+        let mut results = Self { columns: pair_columns(&scored_file), is_as_scored, ..Self::new(path) };
         let mut has_samples = file.has_unranked_rows();
         for row in scored_file.rows()? {
             let row = row?;
@@ -121,6 +124,7 @@ impl Results {
             scored: Vec::new(),
             positions: 0,
             prompts: Vec::new(),
+            is_as_scored: false,
             columns: Columns::default(),
             published: Vec::new(),
             bad_rows: BadRows::default(),
@@ -200,9 +204,9 @@ impl Results {
         self.header.as_ref().and_then(|header| header.comparisons).unwrap_or(self.positions as usize)
     }
 
-    /// Returns true for a run of `assay eval` that has scored every row of its data.
+    /// Returns true for a run of `assay eval` or `assay score` that has scored every row of its data.
     pub(super) fn covers_its_data(&self) -> bool {
-        let Some(header) = &self.header else { return false };
+        let Some(header) = &self.header else { return self.is_as_scored && self.bad_rows.count() == 0 };
         header.comparisons == Some(self.scored.len()) && header.unreadable_after.is_empty()
     }
 

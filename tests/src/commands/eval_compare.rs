@@ -127,6 +127,7 @@ fn rows_that_cannot_be_matched_are_refused() {
         (json!([1, 1, 2]), json!([1, 2]), "a unique `id`"),
         (json!([1, 1, 2]), json!([1, 2, 1]), "in one order"),
         (json!([1, 2]), json!([3, 4]), "no id in common"),
+        (json!([0, 1, 2]), json!([1, 2, 3]), "count from 0"),
     ] {
         for (name, ids) in [("first.jsonl", first), ("second.jsonl", second)] {
             work.write(name, &jsonl(ids.as_array().unwrap().iter().map(|id| json!({"id": id, "scores": [1, 0]}))));

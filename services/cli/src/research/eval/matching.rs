@@ -50,7 +50,25 @@ fn is_unique(rows: &[ScoredComparison], key: RowKey) -> bool {
     BTreeSet::from_iter(rows.iter().filter_map(key)).len() == rows.len()
 }
 
+/// Returns the id of the first row, if the ids of a file only count its rows.
+fn first_of_counted_ids(file: &Results) -> Option<u64> {
+    let start_of =
+        |row: &ScoredComparison| id_text(row)?.parse::<u64>().ok()?.checked_sub(row.number.saturating_sub(1));
+    let start = start_of(file.scored.first()?)?;
+    file.scored.iter().all(|row| start_of(row) == Some(start)).then_some(start)
+}
+
 fn number_by_key(files: &mut [&mut Results], key: RowKey) -> Result<()> {
+    let counting_from = |start| files.iter().find(|file| first_of_counted_ids(file) == Some(start));
+    if let (Some(from_zero), Some(from_one)) = (counting_from(0), counting_from(1)) {
+        ensure!(
+            from_zero.comparisons() != from_one.comparisons(),
+            "the ids of {} count from 0, and those of {} from 1: give the same rows the same ids",
+            from_zero.path.display(),
+            from_one.path.display()
+        );
+    }
+
     let mut numbers = BTreeMap::new();
     for file in files {
         let known = numbers.len() as u64;

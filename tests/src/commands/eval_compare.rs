@@ -195,3 +195,13 @@ fn a_scored_sample_has_not_failed_on_the_other_rows() {
     work.check("score model --input sample.jsonl --output some.jsonl", 0, "");
     assert_eq!(paired_test(&work.run("eval pairs --compare all.jsonl some.jsonl")), [6, 0, 0]);
 }
+
+#[test]
+fn scores_of_other_prompts_are_refused() {
+    let pair = |n: usize| json!({"prompt": format!("What is {n}?"), "chosen": format!("{n}"), "rejected": "No"});
+    let work = Workdir::with_rows((0..3).map(pair));
+    work.write("other.jsonl", &jsonl((3..6).map(pair)));
+    work.check("score model --input rows.jsonl --with-input --output first.jsonl", 0, "");
+    work.check("score model --input other.jsonl --with-input --output second.jsonl", 0, "");
+    work.check("eval pairs --compare first.jsonl second.jsonl", 2, "no prompt in common");
+}

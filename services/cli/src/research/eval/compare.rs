@@ -25,7 +25,8 @@ pub(super) fn run(args: &Eval) -> Result<ExitCode> {
     let mut files = args.compare.iter().map(|path| Results::read(path, &columns)).collect::<Result<Vec<_>>>()?;
     disambiguate_names(&mut files);
     let benchmark = args.benchmark().or_else(|| files.iter().find_map(Results::benchmark));
-    let benchmark = benchmark.context("no file names its benchmark: name it before --compare")?;
+    let benchmark =
+        benchmark.context("no file names its benchmark: name it before --compare, such as `pairs` for your own")?;
     check_comparable(benchmark, &mut files)?;
     let all_rows = match_rows(&mut files)?;
 
@@ -107,6 +108,16 @@ fn check_comparable(benchmark: &Benchmark, files: &mut [Results]) -> Result<()> 
         ensure!(
             benchmark.name != "pairs" || file.published.is_empty(),
             "{path} has benchmark results, but the other files are for your own pairs"
+        );
+    }
+
+    if let [first, others @ ..] = &*files
+        && let Some(other) = others.iter().find(|other| first.has_other_prompts_than(other))
+    {
+        bail!(
+            "{} and {} have no prompt in common: compare scores of the same rows",
+            first.path.display(),
+            other.path.display()
         );
     }
 

@@ -1,7 +1,7 @@
 //! Reads a file of results: the scores that `assay eval` has stored, those of a benchmark's own tools, or published
 //! results without individual scores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::{Path, PathBuf};
 
@@ -208,6 +208,13 @@ impl Results {
     pub(super) fn covers_its_data(&self) -> bool {
         let Some(header) = &self.header else { return self.is_as_scored && self.bad_rows.count() == 0 };
         header.comparisons == Some(self.scored.len()) && header.unreadable_after.is_empty()
+    }
+
+    /// Returns true if `assay score` has written both files with their prompts, and they share none.
+    pub(super) fn has_other_prompts_than(&self, other: &Self) -> bool {
+        let own = BTreeSet::from_iter(self.prompts.iter().map(|(_, hash)| hash));
+        let are_known = [self, other].iter().all(|file| file.is_as_scored && !file.prompts.is_empty());
+        are_known && other.prompts.iter().all(|(_, hash)| !own.contains(hash))
     }
 
     /// Refuses scores of another benchmark, and finds the user's own pairs that share a prompt.

@@ -41,8 +41,13 @@ pub(super) fn removed_generation(action: VersionAction, record: &ModelRecord, ge
 impl Versions {
     /// Returns the pinned keys that have lately had scores of these weights, and still need their generation.
     pub(super) fn pinned_keys(&self, account: &Account, backend: &Backend) -> Vec<v1::PinnedKey> {
-        let keys = self.scoring.accounts.pinned_keys();
         let served = backend.runner.serving().version.map(|version| version.generation);
+        self.keys_in_use(account, backend, served.as_slice())
+    }
+
+    /// Returns those keys, unless their pin also fits one of these generations.
+    fn keys_in_use(&self, account: &Account, backend: &Backend, alternatives: &[u64]) -> Vec<v1::PinnedKey> {
+        let keys = self.scoring.accounts.pinned_keys();
         let mut found = BTreeMap::new();
         for (run, pin) in self.scoring.runs.statistics.recent_callers() {
             let Some(UsedPin { key: id, generations }) = pin else { continue };
@@ -51,8 +56,9 @@ impl Versions {
 
             for (model, generation) in iter::zip(reward.models(), generations) {
                 // its pin was changed, or fits both generations
-                let has_moved_on = served
-                    .is_some_and(|served| served != generation && self.scoring.apply_pin(key, reward).fits(served));
+                let has_moved_on = alternatives
+                    .iter()
+                    .any(|other| *other != generation && self.scoring.apply_pin(key, reward).fits(*other));
                 if model.backend.name == backend.name && !has_moved_on {
                     found.insert((id.clone(), generation), visible_id(account, key));
                 }
@@ -69,7 +75,8 @@ impl Versions {
             return Ok(());
         }
 
-        let stopped = self.pinned_keys(account, backend).into_iter().filter(|key| key.generation == removed);
+        let loaded = Vec::from_iter(serving.loaded.keys().copied());
+        let stopped = self.keys_in_use(account, backend, &loaded).into_iter().filter(|key| key.generation == removed);
         let keys = name_keys(&Vec::from_iter(stopped.map(|key| key.id)));
         if keys.is_empty() {
             return Ok(());

@@ -11,8 +11,8 @@ pub enum ContentError {
     /// The files are not those that the generation stands for.
     #[error(
         "generation {generation} stands for weights with the digest {expected}, but the files here have {found}: put those \
-         weights there, or load these as a new generation, without --digest, pin keys to that, and unload the old one \
-         if it remains"
+         weights there, or load these as a new generation, without --generation and --digest, pin keys to that, and \
+         unload the old one if it remains"
     )]
     OtherFiles {
         /// The generation.

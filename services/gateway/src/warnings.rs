@@ -137,7 +137,8 @@ fn warn_of_invalid_keys() -> Warning {
 fn warn_of_stopped_key(StoppedKey { key, rewards }: &StoppedKey) -> Warning {
     let message = format!(
         "the key {} of the tenant {} gets no scores of {}, because it is pinned to other weights or to another reward: \
-         serve those again, change its pin or its --models with `assay keys update`, or revoke it if its run has ended",
+         load those weights or serve that reward again, change its pin or its --models with `assay keys update`, or \
+         revoke it if its run has ended",
         key.id,
         key.tenant.as_str(),
         rewards.join(" or ")

@@ -300,7 +300,7 @@ async fn a_pinned_generation_is_loaded_again_only_with_its_own_files() {
     lab.machines.add_weights("new");
     assert_prints(&lab.models("load new --promote"), "generation 3 is served");
     let refused = lab.models("load new --generation 2");
-    assert_fails(&refused, 2, "as a new generation, without --digest, pin keys to that");
+    assert_fails(&refused, 2, "as a new generation, without --generation and --digest, pin keys to that");
     assert_fails(&refused, 2, "generation 2 is unloaded again");
 
     assert_prints(&lab.models(&format!("load {} --generation 2", own.path_str())), "generation 2 is loaded");

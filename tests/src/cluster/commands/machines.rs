@@ -70,8 +70,12 @@ impl Machines {
     }
 
     pub(super) fn add_named_shard(&mut self, name: &str, lease: Duration) {
-        let command = format!("shard --replica {name} --threads 1 --max-batch-tokens {STEP_TOKENS}");
-        self.shards.push(MachineProcess::start(name, &command, &registry_settings(&self.etcd, lease)));
+        self.add_shard_with(name, lease, "");
+    }
+
+    pub(super) fn add_shard_with(&mut self, name: &str, lease: Duration, flags: &str) {
+        let command = format!("shard --replica {name} --threads 1 --max-batch-tokens {STEP_TOKENS} {flags}");
+        self.shards.push(MachineProcess::start(name, command.trim_end(), &registry_settings(&self.etcd, lease)));
     }
 
     /// Starts a replica with two ranks, each in a process of its own.

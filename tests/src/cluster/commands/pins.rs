@@ -309,3 +309,24 @@ async fn a_pinned_generation_is_loaded_again_only_with_its_own_files() {
     assert_prints(&lab.models("unload 1"), "generation 1 is unloaded");
     assert_fails(&lab.models("load new --generation 1"), 2, "generation 1 stands for weights with the digest");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_call_gets_what_its_pin_accepts_when_the_replicas_return_changed() {
+    for (flags, scored) in [("--dtype int8", [true, false, false]), ("--generation 2", [false, true, true])] {
+        let etcd = EtcdCluster::start(1).await;
+        let mut lab = Lab::start(&etcd);
+        for mut shard in lab.machines.shards.drain(..) {
+            shard.process.signal("TERM");
+            assert_eq!(shard.process.wait(), Some(0));
+        }
+        let calls = Vec::from_iter(lab.pinned.iter().map(|key| lab.post(key)));
+        until("all calls wait in the queue", || lab.status(0).matches("oldest_seconds").count() == PINS.len());
+
+        for name in ["r0", "r1"] {
+            lab.machines.add_shard_with(name, LONG_LEASE, flags);
+        }
+        let responses = Vec::from_iter(calls.into_iter().map(|call| io::read_to_string(call).unwrap()));
+        let is_scored = Vec::from_iter(responses.iter().map(|response| response.contains(r#""status":"ok""#)));
+        assert_eq!(is_scored, scored, "{flags}: {responses:?}");
+    }
+}

@@ -96,7 +96,7 @@ async fn http_and_grpc_report_the_same_status() {
         "name": "m", "max_length": MAX_LENGTH, "generation": 3, "fingerprint": "fingerprint", "replicas_ready": 2,
         "replicas_standby": 0, "conversations": 0, "waiting_tokens": 0, "sent_tokens": 0,
         "tokens_per_second": http_model["tokens_per_second"], "retried": 0, "waiting": [],
-        "scored_tokens": tokens, "scores": 3, "max_accepted_length": MAX_LENGTH, "is_asleep": false,
+        "scored_tokens": tokens, "scores": 3, "max_accepted_length": MAX_LENGTH, "is_asleep": false, "dtype": "",
     });
     assert_eq!(*http_model, expected);
     assert_eq!(

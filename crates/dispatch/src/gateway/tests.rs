@@ -649,7 +649,7 @@ fn a_request_whose_version_is_gone_restarts_unless_partly_answered() {
 
         promote(&mut core, 2);
         let removed = RegistryChange::Removed { replica: name(0), rank: 0 };
-        assert!(handle(&mut core, at(1), Event::Registry(removed)).is_empty());
+        assert!(matches!(handle(&mut core, at(1), Event::Registry(removed))[..], [CoreAction::Serving(_)]));
         let mut actions = handle(&mut core, at(1), Event::Ended { link: link(0), why: LinkError::Closed });
         actions.retain(|action| !matches!(action, CoreAction::Serving(_)));
 

@@ -243,6 +243,9 @@ fn the_serving_state_is_reported_only_when_it_changes() {
     assert_eq!((served.version, served.ready, served.standby), (Some(new_version.clone()), 1, 0));
     members.end_link(at(0), LinkId(0), LinkError::Closed, &mut Vec::new());
     assert_eq!(members.elect(), None);
+    remove_record(&mut members, "a");
+    let loaded = Arc::clone(&members.elect().unwrap().loaded);
+    assert_eq!(Vec::from_iter(loaded.keys()), [&2]);
 
     // A record that goes away changes nothing while no other leader serves.
     remove_record(&mut members, "b");
@@ -250,6 +253,7 @@ fn the_serving_state_is_reported_only_when_it_changes() {
     members.end_link(at(0), LinkId(1), LinkError::Closed, &mut Vec::new());
     let fingerprints = Some(Arc::new(Fingerprints { model: "e".into(), ..Fingerprints::default() }));
     let without_replicas = Serving {
+        loaded,
         version: Some(new_version),
         offered_kinds: [protocol::ReadoutKind::Score].into(),
         fingerprints,

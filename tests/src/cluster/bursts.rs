@@ -97,7 +97,9 @@ async fn check_burst(up: &UpServer, tls: Option<TlsConnector>, endpoint_flags: &
     let short = json!({ "query": ["4 + 4? 8"], "prompts": ["4 + 4?"] });
     let other_tenant = client.clone().send(request("/assay/v1/explain/get_reward", "small", &short)).await;
     assert!(other_tenant.starts_with("HTTP/1.1 200"), "{other_tenant}");
-    let impatient = client.clone().send(request("/get_reward?timeout=1", "default", &short)).await;
+    // a small message would pass the burst
+    let long = json!({ "query": ["eight"], "prompts": [padding] });
+    let impatient = client.clone().send(request("/get_reward?timeout=1", "default", &long)).await;
     assert!(impatient.starts_with("HTTP/1.1 503") && impatient.contains("no memory is free"), "{impatient}");
 
     beyond_short_wait.await;

@@ -244,7 +244,8 @@ async fn replicas_free_their_memory_while_they_sleep_and_return_with_the_same_sc
     assert_eq!(asleep.status, Some(0), "{}", asleep.stderr);
     let listed = rig.models(1, "list --json").await.stdout;
     let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
-    assert_eq!((&listed["asleep"], &listed["versions"]), (&true.into(), &serde_json::json!([])));
+    let version = &listed["versions"][0];
+    assert_eq!((&listed["asleep"], &version["generation"], &version["replicas"]), (&true.into(), &1.into(), &0.into()));
 
     rig.assert_change(1, "wake", "generation 1 is served again").await;
     rig.stop().await;

@@ -91,7 +91,7 @@ impl PolicyTemplate {
     }
 
     /// Returns the tokens at which generation stops.
-    fn end_tokens(self) -> &'static [&'static str] {
+    pub(crate) fn end_tokens(self) -> &'static [&'static str] {
         match self {
             Self::Literal | Self::Learned(_) => &[],
             Self::Plain => &END_TOKENS,

@@ -8,12 +8,14 @@ mod boundary;
 mod inline_results;
 mod labelled;
 mod prompt;
+mod quoted;
 mod role_tokens;
 
 pub(crate) use self::boundary::{SplitText, split_text};
 use self::inline_results::{RESULT_TOKENS, split_inline_results};
 pub(crate) use self::labelled::parse_transcript;
 pub(crate) use self::prompt::{PromptReading, RenderedPrompt, complete_cut_prompt, read_prompt};
+pub(crate) use self::quoted::parse_one_question;
 use self::role_tokens::{DEEPSEEK_USER, RoleTokenTemplate};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
@@ -116,9 +118,7 @@ pub fn parse_rendered(text: &str) -> Result<(&'static str, Vec<Message>), ItemEr
         return Err(ItemErrorKind::Rendered("it does not start like any known chat template".to_owned()));
     };
 
-    let turns = turns.map_err(ItemErrorKind::Rendered)?;
-    let turns = turns.into_iter().flat_map(|(role, content)| split_inline_results(role, content));
-    Ok((name.as_str(), turns.filter_map(|(role, content)| to_message(role, content)).collect()))
+    Ok((name.as_str(), to_messages(turns.map_err(ItemErrorKind::Rendered)?)))
 }
 
 /// True if the text is the output of a template, known or not.
@@ -138,9 +138,7 @@ pub fn begins_known_prompt(text: &str) -> bool {
         return find_template(text).is_some() || find_plain_template(text).is_some() || text.contains(DEEPSEEK_USER);
     };
     // Phi-4 has the tokens of ChatML, but another one after the role
-    text[template.open.len()..]
-        .split_once(template.after_role)
-        .is_some_and(|(role, _)| template.parse_role(role).is_ok())
+    template.split_header(text).is_some()
 }
 
 /// True if the turn before a prompt's last header lacks its end.
@@ -243,6 +241,11 @@ fn response_beyond_close<'t>(rest: &'t str, close: &str) -> Result<&'t str, Stri
     Ok(response)
 }
 
+fn to_messages(turns: Vec<(Role, &str)>) -> Vec<Message> {
+    let turns = turns.into_iter().flat_map(|(role, content)| split_inline_results(role, content));
+    turns.filter_map(|(role, content)| to_message(role, content)).collect()
+}
+
 /// Creates a message; `None` if its content comes from the template.
 fn to_message(role: Role, mut content: &str) -> Option<Message> {
     if role == Role::System {
@@ -307,9 +310,15 @@ impl HeaderTemplate {
 
     /// True if the text after a turn starts with another turn, or has one of the assistant.
     fn continues_conversation(&self, text: &str) -> bool {
-        let header = text.trim_start().strip_prefix(self.open).and_then(|turn| turn.split_once(self.after_role));
-        header.is_some_and(|(role, _)| self.parse_role(role).is_ok())
+        self.split_header(text.trim_start()).is_some()
             || text.contains(&[self.open, self.assistant, self.after_role].concat())
+    }
+
+    /// Returns the role whose header starts a text, and the text after that header.
+    fn split_header<'t>(&self, text: &'t str) -> Option<(Role, &'t str)> {
+        let turn = text.strip_prefix(self.open)?;
+        let (role, rest) = turn.split_at(turn.find(|next: char| !next.is_ascii_alphabetic())?);
+        Some((self.parse_role(role).ok()?, rest.strip_prefix(self.after_role)?))
     }
 
     fn parse_role(&self, name: &str) -> Result<Role, String> {
@@ -368,8 +377,8 @@ fn parse_mistral(text: &str) -> Turns<'_> {
             }
             split => split.unwrap_or((after, "")),
         };
-        if [question, answer].iter().any(|content| content.contains(INST_OPEN) || content.contains(INST_CLOSE)) {
-            return Err(format!("a turn has {INST_OPEN} or {INST_CLOSE} in its content"));
+        if answer.contains(INST_CLOSE) {
+            return Err(format!("an answer has {INST_CLOSE} in its content"));
         }
 
         // Llama 2 has its system prompt inside the first question

@@ -62,6 +62,11 @@ pub(crate) fn starts_with_markup(text: &str) -> bool {
     (is_token || is_known) && find_marker(text).is_some()
 }
 
+/// True if the token at this byte is a word in a sentence.
+pub(crate) fn is_mentioned_at(text: &str, start: usize) -> bool {
+    Token::at(text, start).is_some_and(|token| token.is_mentioned())
+}
+
 /// Removes the known tokens that precede the first message.
 pub fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();

@@ -35,7 +35,7 @@ pub struct PatternMatch<'t> {
 }
 
 /// The tools that a rendered prompt declares.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum PromptTools {
     /// It has none.
     #[default]

@@ -14,7 +14,7 @@ use super::response::{PlainResponse, Response, plain_text};
 use super::row::Record;
 use super::tools::standard_tool;
 use crate::policy_format::PolicyTemplate;
-use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, read_prompt, template_marker};
+use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, parse_one_question, read_prompt, template_marker};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
     Guess, Guesses, Input, ItemError, Message, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
@@ -185,11 +185,32 @@ impl RowPrompt {
             });
         }
 
+        if let Some(prompt) = self.with_quoted_breaks() {
+            return Some(prompt);
+        }
+
         let is_one_message = matches!(&self.messages[..], [only] if only.role() == Role::User);
         if is_one_message || self.options.format.is_declared() {
             return None;
         }
         Some(Self::literal(&self.rendered()?.text, self.options))
+    }
+
+    /// Returns the prompt with a single question, if that may quote the breaks of the later turns. The signs are a
+    /// header inside a message, and two turns in a row of the user or of the assistant.
+    fn with_quoted_breaks(&self) -> Option<Self> {
+        let rendered = self.rendered().filter(|rendered| rendered.template.is_some())?;
+        let roles = Vec::from_iter(self.messages.iter().map(Message::role).chain([Role::Assistant]));
+        let repeats_role = roles.windows(2).any(|pair| pair == [Role::User; 2] || pair == [Role::Assistant; 2]);
+        if !repeats_role && !self.messages.iter().any(|message| has_turn_start(message.text())) {
+            return None;
+        }
+
+        let mut messages = parse_one_question(&rendered.text)?;
+        messages.pop();
+        let form = PromptForm::Rendered(rendered.clone());
+        (messages != self.messages)
+            .then(|| Self { guesses: Guess::PromptTurns.into(), form, ..Self::new(messages, self.options) })
     }
 }
 

@@ -4,11 +4,11 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::labelled::assistant_label;
 use super::role_tokens::NO_REASONING_PREFIXES;
-use super::{find_plain_template, find_template, is_rendered};
+use super::{HEADER_TEMPLATES, find_plain_template, find_template, is_rendered};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
 use crate::special_tokens::{strip_known_end, strip_start_tokens};
-use crate::{ItemErrorKind, PolicyFormat};
+use crate::{ItemErrorKind, PolicyFormat, Role};
 
 /// A prompt and its response.
 pub(crate) struct SplitText<'t> {
@@ -133,7 +133,9 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
         PolicyTemplate::Plain => assistant_label(text).ok_or("it has no label of the user: check policy_format")?,
         _ => template.empty_prompt()[1],
     };
-    let (_, turn) = text.split_once(header).ok_or("it has no turn of the assistant in the policy's format")?;
+    let turn = after_first_break(text, template)
+        .or_else(|| Some(text.split_once(header)?.1))
+        .ok_or("it has no turn of the assistant in the policy's format")?;
 
     // templates switch reasoning off with an empty block, which a policy can write too
     let after_switch = match template {
@@ -145,6 +147,12 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
     let response = after_switch.unwrap_or(turn);
     let is_certain = after_switch.is_none() && !response.contains(header);
     Ok(SplitText { prompt: &text[..text.len() - response.len()], response, is_certain })
+}
+
+/// Returns the text after the first header of the assistant that follows the end of a turn. A question may quote one.
+fn after_first_break(text: &str, template: PolicyTemplate) -> Option<&str> {
+    let template = HEADER_TEMPLATES.iter().find(|known| known.name == template)?;
+    template.breaks(text).find_map(|(_, (role, turn))| (role == Role::Assistant).then_some(turn))
 }
 
 impl SplitText<'_> {

@@ -4,6 +4,7 @@
 //! roles remain: `user\n2 + 2?\nassistant\n`.
 
 use super::labelled::{has_labels, parse_labelled_prompt};
+use super::quoted::parse_quoting_prompt;
 use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
 use crate::special_tokens::{PADDING, find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
@@ -19,6 +20,7 @@ pub(crate) enum PromptReading {
 }
 
 /// The facts of a rendered prompt that decide how its responses are read.
+#[derive(Clone)]
 pub(crate) struct RenderedPrompt {
     pub(crate) text: String,
     /// The text with which it begins the assistant's turn, such as `<think>`.
@@ -181,7 +183,7 @@ fn is_ambiguous(text: &str, messages: &[Message]) -> bool {
 
 /// Returns the messages of a text with special tokens, unless it ends with a complete turn of the assistant.
 fn parse_open_prompt(text: &str) -> Option<Vec<Message>> {
-    let (_, messages) = parse_rendered(text).ok()?;
+    let messages = parse_rendered(text).ok().map(|(_, messages)| messages).or_else(|| parse_quoting_prompt(text))?;
     let is_answered = messages.last()?.role() == Role::Assistant && strip_known_end(text) != text;
     if is_answered { None } else { Some(messages) }
 }

@@ -3,7 +3,7 @@
 use super::{Turns, response_beyond_close, strip_separator};
 use crate::Role;
 use crate::policy_format::PolicyTemplate;
-use crate::special_tokens::{find_marker, strip_end_tokens, strip_known_end};
+use crate::special_tokens::{find_marker, is_mentioned_at, strip_end_tokens, strip_known_end};
 
 /// A template whose turns start with the token of their role.
 pub(super) struct RoleTokenTemplate {
@@ -108,7 +108,9 @@ impl RoleTokenTemplate {
     fn turn_length(&self, role: Role, text: &str) -> usize {
         let mut tokens = self.find_roles(text);
         if role != Role::Assistant {
-            return tokens.next().map_or(text.len(), |(position, _)| position);
+            // a question may name a token: `What does <|assistant|> mean?`
+            let end = tokens.find(|(position, _)| *position == 0 || !is_mentioned_at(text, *position));
+            return end.map_or(text.len(), |(position, _)| position);
         }
 
         // a policy can write any token, and its response still needs a score

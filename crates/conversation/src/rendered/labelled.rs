@@ -88,7 +88,7 @@ impl TurnLabels {
 
         let mut messages = Vec::new();
         if has_preamble {
-            messages.push(Message::new(Role::System, system.unwrap_or(preamble).trim()));
+            messages.push(Message::new(Role::System, strip_response_end(system.unwrap_or(preamble)).trim()));
         }
         messages.extend(if turns.ends_with('\n') { self.split_lines(turns) } else { self.split_inline(turns)? });
         messages.push(Message::new(Role::Assistant, prefill.trim_start()));
@@ -101,8 +101,8 @@ impl TurnLabels {
         for exchange in turns.split(&format!("\n{}", self.user)) {
             for (index, turn) in exchange.split(&format!("\n{}", self.assistant)).enumerate() {
                 let role = if index == 0 { Role::User } else { Role::Assistant };
-                let content = turn.strip_prefix(' ').unwrap_or(turn);
-                let content = if role == Role::Assistant { strip_response_end(content) } else { content };
+                // LLaMA-Factory's `default` ends every turn with the policy's EOS
+                let content = strip_response_end(turn.strip_prefix(' ').unwrap_or(turn));
                 messages.push(Message::new(role, content.trim_matches(['\r', '\n'])));
             }
         }

@@ -7,7 +7,7 @@ use super::labelled::{has_labels, parse_labelled_prompt};
 use super::quoted::parse_quoting_prompt;
 use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
-use crate::special_tokens::{PADDING, find_marker, starts_with_markup, strip_known_end, strip_start_tokens};
+use crate::special_tokens::{PADDING, find_marker, has_end_token, starts_with_markup, strip_known_end, strip_start_tokens};
 use crate::{Guess, Guesses, ItemErrorKind, Message, Named, ParsedPrompt, Policy, PolicyFormat, PromptTools, Role};
 
 /// The meaning of a prompt that is a text.
@@ -150,7 +150,7 @@ fn read_known_formats(prompt: &str, format: PolicyFormat) -> Result<PromptReadin
             return Err(ItemErrorKind::Rendered(format!("it starts like {found}, but policy_format is {format}")));
         }
         parse_open_prompt(text)
-    } else if format.template != Some(PolicyTemplate::Plain) && find_marker(prompt).is_some() {
+    } else if format.template != Some(PolicyTemplate::Plain) && find_marker(prompt).is_some() && !has_only_labels(text) {
         None
     } else if let Some(stripped) = STRIPPED_TEMPLATES.iter().find(|stripped| stripped.matches(text)) {
         if is_allowed(stripped.name) { stripped.parse(text) } else { None }
@@ -171,6 +171,11 @@ fn read_known_formats(prompt: &str, format: PolicyFormat) -> Result<PromptReadin
         messages,
         RenderedPrompt { text: prompt.to_owned(), prefill, template, tools: PromptTools::None, guesses },
     ))
+}
+
+/// True if labels mark the turns, and tokens only end them: `Human: Hi<|im_end|>\nAssistant:`.
+fn has_only_labels(text: &str) -> bool {
+    find_marker(text).is_none_or(has_end_token) && parse_labelled_prompt(text, false).is_some()
 }
 
 /// True if a user may have written what is read as the template's: lines with roles, or a common system prompt.

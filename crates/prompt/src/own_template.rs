@@ -2,10 +2,12 @@
 //! writes around the messages:
 //!
 //! ```text
-//! head  question  header  (empty reasoning)  answer  ending
+//! start  head  question  header  (empty reasoning)  answer  ending
 //! ```
 //!
 //! Such a text is not parsed, because the parser drops default system prompts, and knows only a few templates.
+
+use std::slice;
 
 use conversation::{
     Input, ItemError, ReadOptions, ResponseStart, drop_reasoning, strip_response_end, strip_start_tokens,
@@ -26,10 +28,14 @@ const THINK_CLOSE: &str = "</think>";
 /// The texts that a model's chat template writes around the messages.
 #[derive(Debug, Clone)]
 pub struct OwnTemplate {
+    /// The BOS token that it writes, if any.
+    start: String,
     /// The text before the first message, without BOS: before a question, and before a system message if it shows one.
     heads: Vec<String>,
     /// The text from a question to its answer.
     header: String,
+    /// The start of the header that a prompt has. gpt-oss's stops at the role, and the policy writes the channel.
+    prompt_end: String,
     /// The empty block that it writes before a last answer without reasoning, as Qwen3's does.
     empty_reasoning: String,
     /// The text after the last answer. The model was trained to give its score there.
@@ -49,20 +55,26 @@ impl OwnTemplate {
 
         let (head, rest) = sample.split_once(QUESTION)?;
         let (between, ending) = rest.split_once(ANSWER)?;
-        let (header, empty_reasoning) = between.split_at(between.find(THINK_OPEN).unwrap_or(between.len()));
+        // GLM's empty block is only the closing tag
+        let reasoning_start = between.find(THINK_OPEN).or(between.find(THINK_CLOSE));
+        let (header, empty_reasoning) = between.split_at(reasoning_start.unwrap_or(between.len()));
+        let prompt_end = find_prompt_end(template, &messages[1]).filter(|end| header.starts_with(end));
+        let with_bos = template.render(&messages[1..]).ok()?;
         let heads = [Some(head), with_system.split_once(SYSTEM).map(|(head, _)| head)];
         (!header.trim().is_empty()).then(|| Self {
+            start: with_bos[..with_bos.len() - strip_start_tokens(&with_bos).len()].to_owned(),
             heads: heads.into_iter().flatten().map(|head| strip_start_tokens(head).to_owned()).collect(),
             header: header.to_owned(),
+            prompt_end: prompt_end.as_deref().unwrap_or(header).trim_end().to_owned(),
             empty_reasoning: empty_reasoning.to_owned(),
             ending: ending.trim_start_matches('\t').to_owned(),
             trims: !ending.starts_with('\t'),
         })
     }
 
-    /// Splits a text after the first header.
+    /// Splits a text after its first prompt.
     pub fn split<'t>(&self, text: &'t str) -> Option<(&'t str, &'t str)> {
-        Some(text.split_at(text.find(self.bare_header())? + self.bare_header().len()))
+        Some(text.split_at(text.find(&self.prompt_end)? + self.prompt_end.len()))
     }
 
     /// True if a text begins a prompt in this template. It need not reach the assistant's turn.
@@ -77,7 +89,7 @@ impl OwnTemplate {
     pub fn has_rendered(&self, prompt: &str) -> bool {
         let starts_value = |next: char| next == ':' || next.is_ascii_digit();
         let has_line = |line: &str| prompt.contains(line.split(starts_value).next().unwrap_or_default().trim_end());
-        let Some((_, prefill)) = prompt.rsplit_once(self.bare_header()) else { return false };
+        let Some((_, prefill)) = prompt.rsplit_once(&self.prompt_end) else { return false };
         let is_open = self.ending.trim().is_empty() || !prefill.trim_end().ends_with(self.ending.trim());
         is_open && self.heads.iter().any(|head| head.lines().all(has_line))
     }
@@ -88,7 +100,18 @@ impl OwnTemplate {
     /// # Errors
     /// If the reasoning cannot be dropped.
     pub fn complete(&self, prompt: &str, response: &str, options: ReadOptions) -> Result<Input, ItemError> {
-        let text = [prompt, self.strip_ending(response)].concat();
+        let prompt = self.with_own_start(prompt);
+        let start = ResponseStart { is_completed: true, prompt_bytes: Some(prompt.len()), ..ResponseStart::default() };
+        let (earlier, open_turn) = prompt.split_at(prompt.rfind(&self.prompt_end).unwrap_or(0));
+        let written = [open_turn, self.strip_ending(response)].concat();
+
+        // gpt-oss reasons in a message of its own, before the header of its answer
+        let Some(answer_start) = written.find(self.bare_header()) else {
+            let text = [earlier, &written, &self.ending].concat();
+            return Ok(Input { start: ResponseStart { lacks_answer: true, ..start }, ..Input::text(text) });
+        };
+        let text = [earlier, &written[if options.drops_reasoning { answer_start } else { 0 }..]].concat();
+
         let mut pieces = text.split(self.bare_header());
         let mut text = pieces.next().unwrap_or_default().to_owned();
         let spaces = &self.header[self.bare_header().len()..];
@@ -99,7 +122,7 @@ impl OwnTemplate {
         let answers = answers.iter().chain(pieces.last()).map(|answer| (*answer).to_owned());
         let mut turns = Input::group(Vec::new(), answers.collect());
         // in an episode, an earlier turn may have done the work
-        let lacks_answer = !response.contains(self.bare_header())
+        let lacks_answer = written.matches(self.bare_header()).count() == 1
             && turns.rollout(last, options.format).is_some_and(|turn| turn.has_given_up(options.drops_reasoning));
         if options.drops_reasoning {
             turns = drop_reasoning(&turns, options.format)?;
@@ -114,8 +137,14 @@ impl OwnTemplate {
                 text += &self.last_turn(turn.text());
             }
         }
-        let start = ResponseStart { is_completed: true, lacks_answer, ..ResponseStart::default() };
+        let start = ResponseStart { lacks_answer, ..start };
         Ok(Input { guesses: vec![turns.guesses_of(last)], start, ..Input::text(text) })
+    }
+
+    /// Replaces a policy's BOS by the template's. LFM2 and Qwen both have ChatML, but only LFM2 has a BOS.
+    fn with_own_start(&self, prompt: &str) -> String {
+        let turns = strip_start_tokens(prompt);
+        if turns == prompt.trim_start() { prompt.to_owned() } else { [&self.start, turns].concat() }
     }
 
     /// Returns the header without its last whitespace, which the policy may have written.
@@ -138,9 +167,24 @@ impl OwnTemplate {
 
     fn last_turn(&self, answer: &str) -> String {
         let has_reasoning = answer.trim_start().starts_with(THINK_OPEN) || answer.contains(THINK_CLOSE);
-        let reasoning = if has_reasoning { "" } else { &self.empty_reasoning };
+        let (reasoning, answer) = match answer.strip_prefix(&self.empty_reasoning) {
+            None if has_reasoning => ("", answer),
+            after_block => (self.empty_reasoning.as_str(), after_block.unwrap_or(answer)),
+        };
         // the block's own line breaks replace those of the answer
         let answer = if reasoning.is_empty() { answer } else { answer.trim_start_matches('\n') };
         [reasoning, if self.trims { answer.trim_matches(is_space) } else { answer }, &self.ending].concat()
     }
+}
+
+/// Returns the text after the question of a prompt; `None` if the template ignores `add_generation_prompt`.
+fn find_prompt_end(template: &ChatTemplate, question: &Value) -> Option<String> {
+    let messages = slice::from_ref(question);
+    let variables = Map::from_iter([("add_generation_prompt".to_owned(), Value::Bool(true))]);
+    let prompt = template.render_with(messages, &variables).ok()?;
+    if template.render(messages).is_ok_and(|closed| closed == prompt) {
+        return None;
+    }
+    let (_, end) = prompt.split_once(QUESTION)?;
+    (!end.trim().is_empty()).then(|| end.to_owned())
 }

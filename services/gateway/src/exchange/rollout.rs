@@ -51,7 +51,7 @@ pub(super) fn read_rollout(
     {
         let mut completed = own.complete(prompt, response, reading)?;
         completed.add_guesses(input.guesses_of(0));
-        completed.start.prompt_bytes = input.start.prompt_bytes;
+        completed.start.prompt_bytes = input.start.prompt_bytes.and(completed.start.prompt_bytes);
         *input = completed;
         return Ok(Template::Given);
     }

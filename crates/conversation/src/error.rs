@@ -110,6 +110,13 @@ pub enum ItemErrorKind {
          the system text to the adjacent user message, or to drop"
     )]
     SystemMessage(String),
+    /// The same for a rendered prompt, to which the policy's template may have added the system message.
+    #[error(
+        "the chat template refuses the conversation: {0}; if your data has no system message, the policy's template has \
+         added one: name the policy (--policy, or policy in a reward file), or set system_message (--system-message) to \
+         drop; for a system message of your own, set it to join, which adds its text to the adjacent user message"
+    )]
+    PolicySystemMessage(String),
     /// The template failed on this conversation, or exceeded its limits.
     #[error("the chat template failed: {0}")]
     TemplateFailed(String),

@@ -31,7 +31,7 @@ mod variables;
 
 /// The version of the rules by which rows become tokens. Raise it when a row that was accepted gets other tokens.
 /// Digests then stay, and cached scores are computed again.
-pub const READER_VERSION: u32 = 8;
+pub const READER_VERSION: u32 = 9;
 
 pub use error::{ItemError, ItemErrorKind};
 pub use error_path::ErrorPath;
@@ -54,13 +54,13 @@ pub use reader::{
 };
 pub use reasoning::{ALL_REASONING_TAGS, EMPTY_REASONING, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{
-    begins_known_prompt, declares_tools, has_open_turn, has_several_answers, has_template, is_rendered,
+    begins_known_prompt, declares_tools, has_labelled_answer, has_open_turn, has_several_answers, has_template, is_rendered,
     looks_like_turns, parse_rendered, template_marker,
 };
 pub use role::Role;
 pub use rollout::{Rollout, RolloutNotes, alternating_turns, drop_reasoning};
 pub use shape::NOT_UTF8;
-pub use special_tokens::{has_end_token, strip_response_end, strip_start_tokens};
+pub use special_tokens::{has_end_token, replace_markers, strip_response_end, strip_start_tokens};
 pub use unread::{TextKind, Unread};
 pub use variables::{
     DOCUMENTS, KWARGS, RESERVED_NAMES, TOOLS, TemplateVariables, VARIABLE_FIELDS, is_list_name, unread_error,

@@ -20,7 +20,7 @@ use self::role_tokens::{DEEPSEEK_USER, RoleTokenTemplate};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
 use crate::special_tokens::{
-    END_TOKENS, find_marker, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
+    END_TOKENS, find_marker, has_end_token, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
 };
 use crate::{ItemErrorKind, Message, Named, Role};
 
@@ -139,6 +139,12 @@ pub fn begins_known_prompt(text: &str) -> bool {
     };
     // Phi-4 has the tokens of ChatML, but another one after the role
     template.split_header(text).is_some()
+}
+
+/// True if labels such as `User:` mark a question and its answer, and no special tokens do.
+pub fn has_labelled_answer(text: &str) -> bool {
+    let has_labels = labelled::assistant_label(text).is_some_and(|label| text.contains(label));
+    has_labels && find_marker(strip_start_tokens(text)).is_none_or(has_end_token)
 }
 
 /// True if the turn before a prompt's last header lacks its end.

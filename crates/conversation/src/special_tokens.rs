@@ -67,6 +67,11 @@ pub(crate) fn is_mentioned_at(text: &str, start: usize) -> bool {
     Token::at(text, start).is_some_and(|token| token.is_mentioned())
 }
 
+/// Replaces each word in brackets that may be a special token. The text should be short.
+pub fn replace_markers(text: &str, replacement: &str) -> String {
+    tokens(text).fold(text.to_owned(), |text, token| text.replacen(token.text, replacement, 1))
+}
+
 /// Removes the known tokens that precede the first message.
 pub fn strip_start_tokens(text: &str) -> &str {
     let mut text = text.trim_start();

@@ -252,6 +252,7 @@ impl From<&ItemError> for Problem {
             ItemErrorKind::NoEncoderInput => Code::NoEncoderInput,
             ItemErrorKind::Refused(_)
             | ItemErrorKind::SystemMessage(_)
+            | ItemErrorKind::PolicySystemMessage(_)
             | ItemErrorKind::TemplateFailed(_)
             | ItemErrorKind::Lost(_)
             | ItemErrorKind::Rendered(_) => Code::Template,

@@ -42,7 +42,8 @@ struct StrippedTemplate {
 }
 
 const NOT_OF_POLICY: &str = "it is not a prompt of the policy's template that awaits a response: name the policy whose \
-                             template the trainer uses, or give the prompt as messages";
+                             template the trainer uses, or give the prompt as messages; for labels such as User:, \
+                             set policy_format to plain instead";
 
 /// Number of lines in which the system text starts. Llama has its dates before it.
 const MAX_SYSTEM_HEADER_LINES: usize = 6;

@@ -141,6 +141,11 @@ impl Encoder {
 
     /// Adds the message and the remedy to a refusal that fitting would avoid.
     pub(super) fn advise_policy(&self, error: &mut ItemError, input: &Input, index: usize) {
+        let may_be_rendered = input.start.is_generated || input.guesses_of(index).contains(Guess::PromptTurns);
+        if may_be_rendered && let ItemErrorKind::SystemMessage(reason) = &error.kind {
+            error.kind = ItemErrorKind::PolicySystemMessage(reason.clone());
+        }
+
         let (ItemErrorKind::Refused(reason) | ItemErrorKind::TemplateFailed(reason)) = &mut error.kind else { return };
         let lacking = self.lacking.for_input(input) - Feature::System.into();
 

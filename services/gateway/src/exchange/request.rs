@@ -29,7 +29,7 @@ use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
-use super::rollout::read_rollout;
+use super::rollout::{is_cut, read_rollout};
 use super::scores::{
     ConversationScore, GENERATION_HEADER, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all,
     score_headers,
@@ -332,9 +332,16 @@ impl DialectRequest {
         let template = self.apply_template(&chosen, params, &options)?;
         let list = &mut params.inputs.list;
 
-        // an address with `template=given` has decided
-        let is_undecided = address.template.is_none() && !has_rollouts;
-        let warning = if is_undecided { warn_of_foreign_text(options.reward().first_model(), list) } else { None };
+        let reward = options.reward();
+        let warning = match address.template {
+            // the address has decided
+            Some(_) => None,
+            None if has_rollouts => {
+                let run = (caller.tenant.clone(), options.run.clone().or(caller.run.clone()));
+                reward.refused_rollouts.count_cut_prompts(&reward.name, run, &Vec::from_iter(list.iter().map(is_cut)))
+            }
+            None => warn_of_foreign_text(reward.first_model(), list),
+        };
 
         ScoreInput::check_memory(list.iter().map(Input::conversation_count).fold(0, usize::saturating_add))?;
         for input in list {

@@ -1,21 +1,31 @@
 //! Reads the text of OpenRLHF, slime or LLaMA-Factory as the model card would read its conversation, unless the reward
-//! or the address chooses a [`Template`]. The prompt decides, so that no response can choose its reading or end a run.
-//!
-//! | the prompt | the text |
-//! |---|---|
-//! | is in the model's own template | keeps its tokens, and gets the template's ending |
-//! | is in another known template, or is plain | is parsed into messages |
-//! | was cut before the assistant's turn | lacks an answer |
-//! | is in an unknown template, or cannot be told from the response | is an error |
+//! or the address chooses a [`Template`]. The prompt decides, so that no response can choose its [`Reading`] or end a run.
 
 use conversation::{
     Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, SystemMessage, TOOLS, begins_known_prompt,
-    declares_tools, has_open_turn, has_template, split_rollout, unread_error,
+    declares_tools, has_labelled_answer, has_open_turn, has_template, replace_markers, split_rollout, unread_error,
 };
-use prompt::Encoder;
+use prompt::{Encoder, OwnTemplate};
 
 use super::template::Template;
 use crate::scoring::CallOptions;
+
+/// Minimum number of tokens of a text whose prompt a trainer has cut. No usable `cutoff_len` is lower.
+const MIN_CUT_TOKENS: usize = 64;
+/// A text of this size has enough tokens, so they need no counting.
+const MIN_UNCOUNTED_BYTES: usize = 1024;
+
+/// The way in which a model with a chat template reads a text.
+enum Reading<'a> {
+    /// The prompt is in the model's own template. The text keeps its tokens, and gets the template's ending.
+    Own { template: &'a OwnTemplate, prompt: &'a str, response: &'a str },
+    /// The prompt is in another template, or is plain. The text is parsed into messages.
+    Foreign,
+    /// LLaMA-Factory has cut the prompt before the assistant's turn, so the text lacks an answer.
+    Cut,
+    /// The response cannot be told from the prompt, which is an error.
+    Unknown,
+}
 
 /// Reads a rollout, and returns the template that it gets. `prompt` is the whole prompt, if the trainer has sent it, and
 /// `asked` is the template of the address.
@@ -45,35 +55,63 @@ pub(super) fn read_rollout(
     };
 
     let prompt = prompt.filter(|prompt| !prompt.is_empty());
+    match choose_reading(text, prompt, own, encoder) {
+        Reading::Own { template, prompt, response } => {
+            let mut completed = template.complete(prompt, response, reading)?;
+            completed.add_guesses(input.guesses_of(0));
+            completed.start.prompt_bytes = input.start.prompt_bytes.and(completed.start.prompt_bytes);
+            *input = completed;
+        }
+        Reading::Foreign => {
+            *input = parse_rollout(text, prompt, reading.with_whole_responses())?;
+            check_tools(input, options)?;
+            return Ok(Template::Own);
+        }
+        Reading::Cut => input.start.lacks_answer = true,
+        Reading::Unknown => return Err(unknown_template(text)),
+    }
+    Ok(Template::Given)
+}
+
+/// True for a rollout that was read as a cut prompt.
+pub(super) fn is_cut(input: &Input) -> bool {
+    input.start.lacks_answer && !input.start.is_completed
+}
+
+fn choose_reading<'a>(text: &'a str, prompt: Option<&'a str>, own: &'a OwnTemplate, encoder: &Encoder) -> Reading<'a> {
     let split = if prompt.is_some() { split_rollout(text, prompt) } else { own.split(text) };
     if let Some((prompt, response)) = split
         && is_own_prompt(prompt, encoder)
     {
-        let mut completed = own.complete(prompt, response, reading)?;
-        completed.add_guesses(input.guesses_of(0));
-        completed.start.prompt_bytes = input.start.prompt_bytes.and(completed.start.prompt_bytes);
-        *input = completed;
-        return Ok(Template::Given);
+        return Reading::Own { template: own, prompt, response };
     }
 
     // after a cut prompt, the response may write the assistant's header
-    let is_whole = |found: &str| prompt.is_some() || !has_open_turn(found);
-    match split_rollout(text, prompt) {
-        Some((found, _)) if is_whole(found) => *input = parse_rollout(text, prompt, reading.with_whole_responses())?,
-        // LLaMA-Factory cuts the end of a long prompt, and never retries
-        _ if begins_known_prompt(text) || own.begins(text) => input.start.lacks_answer = true,
-        _ => return Err(unknown_template()),
+    if split_rollout(text, prompt).is_some_and(|(found, _)| prompt.is_some() || !has_open_turn(found)) {
+        return Reading::Foreign;
     }
-    if !input.has_messages() {
-        return Ok(Template::Given);
+    // `User: Hi\nFalcon: Hello` begins like a known prompt too
+    if (begins_known_prompt(text) || own.begins(text)) && is_long_enough_to_cut(text, encoder) {
+        return Reading::Cut;
     }
+    Reading::Unknown
+}
 
+fn is_long_enough_to_cut(text: &str, encoder: &Encoder) -> bool {
+    // each marker is a single token for the policy, and so is a digit
+    let count = || encoder.encode_as_written(&replace_markers(text, "0"), MIN_CUT_TOKENS, &|| true);
+    text.len() >= MIN_UNCOUNTED_BYTES || count().is_ok_and(|ids| ids.len() >= MIN_CUT_TOKENS)
+}
+
+/// Refuses the tools that a prompt declares, if the model would read them as the words of a system message.
+fn check_tools(input: &Input, options: &CallOptions) -> Result<(), ItemError> {
     // the tools stand in the system prompt, and go with it
     let drops_tools = options.messages().system_message == Some(SystemMessage::Drop);
-    if !drops_tools && !encoder.shows_tools() && input.conversation(0).iter().any(declares_tools) {
+    let shows_tools = options.reward().first_model().encoder.shows_tools();
+    if !drops_tools && !shows_tools && input.conversation(0).iter().any(declares_tools) {
         return Err(unread_error(TOOLS));
     }
-    Ok(Template::Own)
+    Ok(())
 }
 
 /// True if a prompt is in the model's own template.
@@ -90,7 +128,7 @@ fn parse_rollout(text: &str, prompt: Option<&str>, reading: ReadOptions) -> Resu
     if !split_rollout(text, prompt).is_some_and(|(prompt, _)| has_template(prompt)) {
         return Ok(parsed);
     }
-    without_prompt_text(parsed).ok_or_else(unknown_template)
+    without_prompt_text(parsed).ok_or_else(|| unknown_template(text))
 }
 
 /// Returns the messages of a text with foreign markers, if a model without a chat template can read them.
@@ -110,8 +148,16 @@ fn without_prompt_text(mut input: Input) -> Option<Input> {
     if input.guesses_of(0).contains(Guess::PromptText) { None } else { Some(input) }
 }
 
-fn unknown_template() -> ItemError {
-    let reason = "it has no chat template that Assay knows: name the policy (--policy, or policy in a reward file), or add \
-                  template=given to the address if the model was trained on such texts";
-    ItemErrorKind::Rendered(reason.to_owned()).into()
+fn unknown_template(text: &str) -> ItemError {
+    // LLaMA-Factory's `alpaca` and `vicuna` are the trainer's templates, so the policy's name would not help
+    let remedy = if has_labelled_answer(text) {
+        "add policy_format=plain to the address, since labels such as User: mark its turns"
+    } else {
+        "name the policy (--policy, or policy in a reward file)"
+    };
+    let reason = format!(
+        "it has no chat template that Assay knows: {remedy}, or add template=given to the address if the model was \
+         trained on such texts"
+    );
+    ItemErrorKind::Rendered(reason).into()
 }

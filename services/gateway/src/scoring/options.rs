@@ -27,7 +27,7 @@ pub(crate) struct CallOptions {
     /// The call waits until the served weights have this generation or a later one.
     pub(super) min_generation: u64,
     /// The run that the options name. It takes the place of the caller's.
-    pub(super) run: Option<RunName>,
+    pub(crate) run: Option<RunName>,
     /// The options for each of [`NamedReward::models`].
     pub(super) models: Box<[ModelOptions]>,
 }

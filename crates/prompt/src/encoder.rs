@@ -111,8 +111,7 @@ impl Encoder {
         let pair_layout = PairLayout::read(&files, sources)?;
         let decoder_pair = PairTokens::of_decoder(&files)?;
         let query_prefix = files.query_prefix().unwrap_or_default().to_owned();
-        let has_chat_roles =
-            files.template.is_some() && !files.has_pair_roles() && !files.config.layout.is_plain_text();
+        let has_chat_roles = files.has_chat_template() && !files.has_pair_roles();
         let ModelFiles { config, tokenizer_file, class, template, .. } = files;
 
         let saved_activation = config.cross_encoder.as_ref().and_then(|settings| settings.activation.clone());
@@ -478,7 +477,7 @@ impl Encoder {
 
         let tokenized = self.tokenize(&mut texts, options, &has_markers, keep_going);
 
-        let end_ids = if is_text { &self.end_rule().ids[..] } else { &[] };
+        let end_ids = if is_text || self.layout.is_plain_text() { &self.end_rule().ids[..] } else { &[] };
         let mut items = Vec::with_capacity(tokenized.ids.len());
         for (index, ids) in tokenized.ids.into_iter().enumerate() {
             let item = match (ids, &texts[index]) {

@@ -48,14 +48,15 @@ impl<'a> ModelFiles<'a> {
     fn resolve_start(&self) -> Start {
         let bos = self.prepended_token().or(self.config.special_tokens.get("bos_token"));
         // a template that cannot render the sample may write BOS
-        let omits_bos = self.sample.as_ref().zip(bos).is_some_and(|(sample, bos)| !sample.starts_with(bos));
+        let omits_bos = self.has_chat_template()
+            && self.sample.as_ref().zip(bos).is_some_and(|(sample, bos)| !sample.starts_with(bos));
 
         match self.config.rule.start {
             Start::Tokenizer if omits_bos && self.has_pair_roles() => Start::AsWritten,
-            Start::Template if self.template.is_none() => Start::AsWritten,
+            Start::Template if !self.has_chat_template() => Start::AsWritten,
             Start::Template | Start::TemplateOrTokenizer if omits_bos => Start::AsWritten,
             Start::Template | Start::TemplateOrTokenizer => Start::Tokenizer,
-            Start::TemplateAndTokenizer if omits_bos || self.template.is_none() => Start::Tokenizer,
+            Start::TemplateAndTokenizer if omits_bos || !self.has_chat_template() => Start::Tokenizer,
             unconditional => unconditional,
         }
     }
@@ -63,10 +64,15 @@ impl<'a> ModelFiles<'a> {
     /// Returns the ending, unless its condition does not hold for this model.
     fn resolve_ending(&self) -> Ending {
         match self.config.rule.ending {
-            Ending::EosWithoutTemplate if self.template.is_some() => Ending::AsRendered,
+            Ending::EosWithoutTemplate if self.has_chat_template() => Ending::AsRendered,
             Ending::RewardToken if self.config.model.reward_token_id.is_none() => Ending::AsRendered,
             ending => ending,
         }
+    }
+
+    /// True for a template that marks turns, and false for one that only joins the messages.
+    pub(crate) fn has_chat_template(&self) -> bool {
+        self.template.is_some() && !self.config.layout.is_plain_text()
     }
 
     /// True if the template gets the roles `query` and `document`.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use architecture::{Backbone, Config, Family, Output};
 use checkpoint::Checkpoint;
-use prompt::Sources;
+use prompt::{EncoderInput, Sources};
 use serde_json::Value;
 
 use crate::error::{Error, Result};
@@ -35,24 +35,29 @@ pub(crate) fn find_refused_choice(spec: &ModelSpec, has_adapter: bool, is_for_ga
         )
     } else if spec.readout.head.is_some() || spec.readout.bos.is_some() {
         Some("an encoder model has one head and one first token: leave out reward_head (--reward-head) and bos (--bos)")
-    } else if spec.readout.encoder_input.is_some() && spec.chat_template.is_some() {
-        Some(
-            "encoder_input (--encoder-input) and chat_template (--chat-template) both decide what the model reads: \
-             leave out one of them",
-        )
     } else {
-        None
+        find_second_layout(spec)
     }
 }
 
-/// Refuses the choice that only an encoder model has.
+/// Refuses the choices that only an encoder model has.
 pub(crate) fn check_decoder_choices(spec: &ModelSpec) -> Result<()> {
-    if spec.readout.encoder_input.is_none() {
-        return Ok(());
-    }
-    let problem = "encoder_input (--encoder-input) is for encoder models such as BERT, and this decoder reads what its \
-                   chat template writes: leave it out";
-    Err(Error::Files { place: spec.source.clone(), problem: problem.to_owned() })
+    let problem = match spec.readout.encoder_input {
+        None => None,
+        Some(EncoderInput::Joined) if spec.readout.output != Output::Labels => find_second_layout(spec),
+        Some(_) => Some(
+            "this decoder reads what its chat template writes: leave out encoder_input (--encoder-input), or set it to \
+             joined for a reward model that was trained on plain strings",
+        ),
+    };
+    problem.map_or(Ok(()), |problem| Err(Error::Files { place: spec.source.clone(), problem: problem.to_owned() }))
+}
+
+fn find_second_layout(spec: &ModelSpec) -> Option<&'static str> {
+    (spec.readout.encoder_input.is_some() && spec.chat_template.is_some()).then_some(
+        "encoder_input (--encoder-input) and chat_template (--chat-template) both decide what the model reads: leave \
+         out one of them",
+    )
 }
 
 /// Lets a DeBERTa without absolute positions read more tokens than config.json states. No weights depend on that number.

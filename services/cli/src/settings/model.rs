@@ -72,7 +72,8 @@ pub(crate) struct ModelChoices {
     pub(super) bos: Option<BosName>,
     /// Texts that an encoder model such as BERT reads: `pair`, `joined` or `response`. The last two replace a chat
     /// template in the model's folder. By default it reads a pair, unless TRL has trained it. A model with several labels
-    /// needs this choice, and so does one from TRL whose tokenizer has no EOS.
+    /// needs this choice, and so does one from TRL whose tokenizer has no EOS. A decoder takes only `joined`, if it was
+    /// trained on plain strings.
     #[arg(long, value_enum, value_name = "TEXTS")]
     #[schemars(with = "Option<String>", example = &"response")]
     pub(super) encoder_input: Option<EncoderInputName>,

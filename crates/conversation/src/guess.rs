@@ -73,6 +73,9 @@ pub enum Guess {
     /// A `text` has none of the markers of the reward model's chat template. Assay scored it as it is, although the model
     /// was trained on rendered conversations.
     NoTemplate,
+    /// The prompt is a plain string, and Assay rendered it with the chat template. TRL has trained the model, and reads
+    /// pairs of strings without that template.
+    AddedTemplate,
 }
 
 /// The guesses behind one conversation.
@@ -108,6 +111,7 @@ impl Named for Guess {
         (Self::TemplateFit, "template_fit"),
         (Self::SplitLength, "split_length"),
         (Self::NoTemplate, "no_template"),
+        (Self::AddedTemplate, "added_template"),
     ];
 }
 
@@ -121,6 +125,7 @@ impl Guess {
             Self::JsonMessages => advice::JSON_MESSAGES,
             Self::ForeignTemplate => advice::FOREIGN_TEMPLATE,
             Self::NoTemplate => advice::NO_TEMPLATE,
+            Self::AddedTemplate => advice::ADDED_TEMPLATE,
             Self::TemplateFit => advice::TEMPLATE_FIT,
             Self::ResponseStart => advice::RESPONSE_START,
             Self::ResponseTurns => advice::RESPONSE_TURNS,

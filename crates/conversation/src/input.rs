@@ -49,6 +49,8 @@ pub struct ResponseStart {
     pub is_generated: bool,
     /// True if the caller has sent a query and its documents, which are no conversation and no policy's.
     pub is_pair: bool,
+    /// True if the prompt has come as a plain string, and not as messages or rendered.
+    pub has_plain_prompt: bool,
     /// True for a text that Assay has ended as the model's template does, and whose reasoning it has treated.
     pub is_completed: bool,
     /// True for a text that deserves the fallback reward: its policy has given up, or was never asked.
@@ -312,6 +314,7 @@ impl Input {
     pub fn with_content(&self, content: Content) -> Self {
         let mut input = Self::from(content).with_variables(self.variables.clone());
         input.start.is_pair = self.start.is_pair;
+        input.start.has_plain_prompt = self.start.has_plain_prompt;
         input
     }
 

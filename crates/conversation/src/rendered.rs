@@ -20,7 +20,8 @@ use self::role_tokens::{DEEPSEEK_USER, RoleTokenTemplate};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
 use crate::special_tokens::{
-    END_TOKENS, find_marker, has_end_token, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens, strip_turn_end,
+    END_TOKENS, find_marker, has_end_token, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens,
+    strip_turn_end,
 };
 use crate::{ItemErrorKind, Message, Named, Role};
 

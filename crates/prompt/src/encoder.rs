@@ -18,6 +18,7 @@ mod unread;
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use architecture::Ending;
 use conversation::{
     Content, Input, ItemError, ItemErrorKind, Message, Reasoning, SystemMessage, TextKind, Truncate, drop_reasoning,
     template_marker,
@@ -76,6 +77,8 @@ pub struct Encoder {
     is_always_strict: bool,
 
     layout: Layout,
+    /// True if the model's trainer has read plain strings without the chat template, and messages with it.
+    may_need_plain_text: bool,
     /// The tokens around the texts of an encoder model.
     pair_layout: Option<PairLayout>,
     /// The tokens around a pair, for a cross-encoder that is a decoder without a chat template.
@@ -160,6 +163,7 @@ impl Encoder {
             control_tokens,
             is_always_strict: config.sanitize_control_tokens,
             layout: config.layout,
+            may_need_plain_text: has_chat_roles && sources.rule.ending == Ending::EosWithoutTemplate,
             pair_layout,
             decoder_pair,
             query_prefix,

@@ -19,6 +19,7 @@ EXPLANATIONS = {
     "call_text": "a tool call or its result is read as text of the policy",
     "split_length": "a length leaves out turns of the environment that the policy may have forged in its text",
     "no_template": "a text lacks the reward model's chat template, so its score means little",
+    "added_template": "strings get the chat template; if TRL trained the model on strings, set encoder_input to joined",
     "template_fit": "a rollout is rewritten for a reward model whose template lacks its tools or its order of roles",
 }
 

@@ -16,6 +16,8 @@ pub(super) const FOREIGN_TEMPLATE: &str = "a text has the markers of a template 
     score means little: give messages, or add policy_format to the address";
 pub(super) const NO_TEMPLATE: &str = "a text lacks the model's chat template, so its score means little: give a \
     prompt and a response (in a file, name them with --column), or add policy_format to the address";
+pub(super) const ADDED_TEMPLATE: &str = "plain strings get the chat template, which is right only if TRL has trained \
+    the model on messages: then give messages; if it was trained on strings, set encoder_input (--encoder-input) to joined";
 pub(super) const TEMPLATE_FIT: &str = "the rollout is rewritten for the model's template, which lacks tool calls or \
     its order of roles: if the policy calls tools, add a verifier to the reward";
 

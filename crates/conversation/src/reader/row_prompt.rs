@@ -14,7 +14,9 @@ use super::response::{PlainResponse, Response, plain_text};
 use super::row::Record;
 use super::tools::standard_tool;
 use crate::policy_format::PolicyTemplate;
-use crate::rendered::{PromptReading, RenderedPrompt, has_turn_start, parse_episode, parse_one_question, read_prompt, template_marker};
+use crate::rendered::{
+    PromptReading, RenderedPrompt, has_turn_start, parse_episode, parse_one_question, read_prompt, template_marker,
+};
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
     Guess, Guesses, Input, ItemError, Message, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
@@ -35,7 +37,8 @@ pub(super) struct RowPrompt {
 
 /// The form of a prompt, which decides how its responses are read.
 enum PromptForm {
-    /// Messages, or the text of one.
+    Messages,
+    /// The text of one message.
     Plain,
     /// Messages of which the last is the assistant's, with this text. It is a guess that the response continues it, as
     /// with `continue_final_message` in transformers: `It is` and ` 8.` become one turn.
@@ -56,7 +59,7 @@ impl RowPrompt {
     pub(super) fn new(messages: Vec<Message>, options: ReadOptions) -> Self {
         let (form, guesses) = match plain_text(&messages[messages.len().saturating_sub(1)..]) {
             Some(prefill) if options.format.is_declared() => (PromptForm::Begun(prefill), Guess::ResponseStart.into()),
-            _ => (PromptForm::Plain, Guesses::default()),
+            _ => (PromptForm::Messages, Guesses::default()),
         };
         Self { messages, guesses, form, has_answers: false, stated_turns: None, options }
     }
@@ -120,7 +123,11 @@ impl RowPrompt {
             PromptReading::Message => {
                 // trainers send messages or a rendered prompt
                 let has_answers = options.format.policy().is_some_and(|policy| policy.forced_opening().is_none());
-                Self { has_answers, ..Self::new(vec![Message::new(Role::User, text)], options) }
+                Self {
+                    has_answers,
+                    form: PromptForm::Plain,
+                    ..Self::new(vec![Message::new(Role::User, text)], options)
+                }
             }
             PromptReading::Unparsed => Self::literal(&text, options),
             PromptReading::Turns(messages, rendered) => {
@@ -209,8 +216,11 @@ impl RowPrompt {
         let mut messages = parse_one_question(&rendered.text)?;
         messages.pop();
         let form = PromptForm::Rendered(rendered.clone());
-        (messages != self.messages)
-            .then(|| Self { guesses: Guess::PromptTurns.into(), form, ..Self::new(messages, self.options) })
+        (messages != self.messages).then(|| Self {
+            guesses: Guess::PromptTurns.into(),
+            form,
+            ..Self::new(messages, self.options)
+        })
     }
 }
 
@@ -338,8 +348,13 @@ impl RowPrompt {
             None if format.is_declared() => prefill,
             None => "",
         };
-        let is_pair = matches!(self.form, PromptForm::Query);
-        ResponseStart { messages: Some(messages), prefill: of_caller.to_owned(), is_pair, ..ResponseStart::default() }
+        ResponseStart {
+            messages: Some(messages),
+            prefill: of_caller.to_owned(),
+            is_pair: matches!(self.form, PromptForm::Query),
+            has_plain_prompt: matches!(self.form, PromptForm::Plain),
+            ..ResponseStart::default()
+        }
     }
 
     /// Returns the turns of a response, if it has several and the options permit that, or if it is more than a text.

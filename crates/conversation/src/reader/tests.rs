@@ -165,6 +165,7 @@ fn the_parts_of_a_conversation_may_have_columns_of_their_own() {
     let plain = json!({"prompt": "q", "response": "a"});
     let mut explicit_pair = read(&plain);
     explicit_pair.inputs[0].start.is_pair = true;
+    explicit_pair.inputs[0].start.has_plain_prompt = false;
     assert_eq!(read(&json!({"text": "q", "text_pair": "a"})), explicit_pair);
     assert_eq!(read(&with(plain.clone(), json!({"conversation": "17"}))), read(&plain));
     assert_eq!(read_with(&with(plain.clone(), json!({"system": "s"})), &[("system", "")]), read(&plain));

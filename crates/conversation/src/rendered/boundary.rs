@@ -113,11 +113,10 @@ fn longest_overlap(prompt: &[u8], text: &[u8]) -> usize {
 
 fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>, &'static str> {
     if let Some(policy) = format.policy() {
-        let length = policy
-            .prompt
-            .prompt_length(text)
-            .ok_or("it has no turn of the assistant in the policy's template: name the policy whose template the \
-                    trainer uses; for labels such as User:, set policy_format to plain instead")?;
+        let length = policy.prompt.prompt_length(text).ok_or(
+            "it has no turn of the assistant in the policy's template: name the policy whose template the \
+                    trainer uses; for labels such as User:, set policy_format to plain instead",
+        )?;
         let (prompt, response) = text.split_at(length);
         return Ok(SplitText { prompt, response, is_certain: !response.contains(&policy.prompt.header) });
     }

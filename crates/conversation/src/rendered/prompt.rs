@@ -7,7 +7,9 @@ use super::labelled::{has_labels, parse_labelled_prompt};
 use super::quoted::parse_quoting_prompt;
 use super::{COMMON_SYSTEM_PROMPT, find_template, parse_rendered, strip_separator, to_message, trim_mistral_answer};
 use crate::policy_format::PolicyTemplate;
-use crate::special_tokens::{PADDING, find_marker, has_end_token, starts_with_markup, strip_known_end, strip_start_tokens};
+use crate::special_tokens::{
+    PADDING, find_marker, has_end_token, starts_with_markup, strip_known_end, strip_start_tokens,
+};
 use crate::{Guess, Guesses, ItemErrorKind, Message, Named, ParsedPrompt, Policy, PolicyFormat, PromptTools, Role};
 
 /// The meaning of a prompt that is a text.
@@ -151,7 +153,8 @@ fn read_known_formats(prompt: &str, format: PolicyFormat) -> Result<PromptReadin
             return Err(ItemErrorKind::Rendered(format!("it starts like {found}, but policy_format is {format}")));
         }
         parse_open_prompt(text)
-    } else if format.template != Some(PolicyTemplate::Plain) && find_marker(prompt).is_some() && !has_only_labels(text) {
+    } else if format.template != Some(PolicyTemplate::Plain) && find_marker(prompt).is_some() && !has_only_labels(text)
+    {
         None
     } else if let Some(stripped) = STRIPPED_TEMPLATES.iter().find(|stripped| stripped.matches(text)) {
         if is_allowed(stripped.name) { stripped.parse(text) } else { None }

@@ -62,6 +62,7 @@ fn to_item(input: Input) -> v1::Item {
         prefill: start.prefill,
         is_generated: start.is_generated,
         is_pair: start.is_pair,
+        has_plain_prompt: start.has_plain_prompt,
         ..to_wire_input(content).into()
     }
 }

@@ -80,6 +80,10 @@ impl Encoder {
         {
             notes.guesses.insert(Guess::NoTemplate);
         }
+        // never refused either, because it is right for a model that was trained on messages
+        if self.may_need_plain_text && input.start.has_plain_prompt {
+            notes.guesses.insert(Guess::AddedTemplate);
+        }
         Ok(notes)
     }
 

@@ -69,6 +69,7 @@ fn take_input(item: &mut v1::Item, options: ReadOptions) -> Result<Input, ItemEr
     }
     input.start.is_generated |= item.is_generated;
     input.start.is_pair |= item.is_pair;
+    input.start.has_plain_prompt |= item.has_plain_prompt;
     if !item.prefill.is_empty() {
         input.start.prefill = mem::take(&mut item.prefill);
     }

@@ -65,7 +65,11 @@ impl RefusedRollouts {
              cut: Assay probably does not know the trainer's chat template, so name the policy (--policy, or policy in \
              a reward file)"
         );
-        self.warn(reward, &run.0, &format!("has found no answers in a trainer's rollouts within the last hour: {reason}"));
+        self.warn(
+            reward,
+            &run.0,
+            &format!("has found no answers in a trainer's rollouts within the last hour: {reason}"),
+        );
         Some(reason)
     }
 

@@ -5,8 +5,11 @@ use serde_json::json;
 use super::*;
 use crate::{Conversations, JsonRow};
 
+/// Reads a row, and forgets whether its prompt was a string.
 fn read(row: Value) -> Result<Comparison, String> {
-    Comparison::from_row(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), &Columns::default())
+    let mut pair = Comparison::from_row(&JsonRow::parse(row.to_string().as_bytes()).unwrap(), &Columns::default())?;
+    pair.readings.iter_mut().for_each(|reading| reading.start.has_plain_prompt = false);
+    Ok(pair)
 }
 
 fn message(role: &str, content: &str) -> Value {

@@ -7,7 +7,14 @@ use super::*;
 use crate::{JsonRow, Role, VARIABLE_FIELDS};
 
 fn read(row: &str) -> Conversations {
-    Conversations::from_row(&JsonRow::parse(row.as_bytes()).unwrap(), &ColumnNames::default())
+    read_named(&JsonRow::parse(row.as_bytes()).unwrap(), &ColumnNames::default())
+}
+
+/// Reads a row, and forgets whether its prompt was a string.
+fn read_named(row: &JsonRow<'_>, names: &ColumnNames) -> Conversations {
+    let mut found = Conversations::from_row(row, names);
+    found.inputs.iter_mut().for_each(|input| input.start.has_plain_prompt = false);
+    found
 }
 
 /// Returns the only input of a row, or its first error.
@@ -195,7 +202,7 @@ fn only_mapped_columns_are_read_when_a_mapping_is_given() {
     let row = JsonRow::parse(row.as_bytes()).unwrap();
     let read_mapped = |names: &[(&str, &str)]| {
         let names = names.iter().map(|(name, column)| ((*name).to_owned(), (*column).to_owned())).collect();
-        Conversations::from_row(&row, &ColumnNames::new(names))
+        read_named(&row, &ColumnNames::new(names))
     };
 
     let pair = read_mapped(&[("prompt", "q"), ("chosen", "a"), ("rejected", "b")]);

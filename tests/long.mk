@@ -40,8 +40,9 @@ test-clients: ## test the Python client with the real trainers and SDKs; needs 1
 	@scripts/deps.sh hosts; binary=$$(scripts/stage.sh build $(BINARY)); \
 	ASSAY_BINARY="$$binary" scripts/test-python.sh sdks trl; clients/python/tests/recipes/run.sh "$$binary"
 
-test-policies: ## try each of TRL's chat templates on the routes of OpenRLHF, slime and verl; needs 7 GB, and ONLY selects some
-	@binary=$$(scripts/stage.sh build $(BINARY)); clients/python/tests/policies/run.sh "$$binary"
+test-policies: ## try the templates of TRL and LLaMA-Factory on the trainers' routes; needs 7 GB, ONLY selects some, and BEFORE is the program of the last release
+	@binary=$$(scripts/stage.sh build $(BINARY)); before=$(RELEASED_BINARY); \
+	ASSAY_BEFORE="$$before" clients/python/tests/policies/run.sh "$$binary"
 
 test-engines: ## run judges and reward models in the real vLLM and llama.cpp, with faults; needs micromamba and 9 GB
 	@binary=$$(scripts/stage.sh build $(BINARY)); tests/engines/run.sh "$$binary"

@@ -41,6 +41,16 @@ LLAMA_8B_SHAPE = {
     "intermediate_size": 14336,
     "dtype": "bfloat16",
 }
+# Skywork-Reward-V2-Qwen3-0.6B
+QWEN3_SHAPE = {
+    "hidden_size": 1024,
+    "num_hidden_layers": 28,
+    "num_attention_heads": 16,
+    "num_key_value_heads": 8,
+    "head_dim": 128,
+    "intermediate_size": 3072,
+    "dtype": "bfloat16",
+}
 # a few layers stand for a model that does not fit the memory
 SHORTENED_MODELS = {
     "layers of the 8B": ("llama", LLAMA_8B_SHAPE),
@@ -51,6 +61,7 @@ RANDOM_MODELS: dict[str, tuple[str, Mapping[str, object]]] = {
     "small Llama": ("llama", SMALL_SHAPE),
     "tiny Llama": ("llama", SMALL_SHAPE | {"hidden_size": 64, "num_hidden_layers": 1}),
     "Llama": ("llama", SHAPE),
+    "Qwen3-0.6B": ("qwen3", QWEN3_SHAPE),
     "Gemma-2": ("gemma2", SHAPE),
     "Qwen3.5": (
         "qwen3_5_text",

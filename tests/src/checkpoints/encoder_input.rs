@@ -91,7 +91,25 @@ fn the_key_is_refused_beside_a_template_and_on_a_decoder() {
     let both = [&RESPONSE[..], &["--chat-template", template.to_str().unwrap()]].concat();
 
     model.check_refused(&both, &["encoder_input", "chat_template", "leave out one"]);
-    ModelFolder::copy_golden("qwen3").check_refused(&JOINED, &["encoder_input", "decoder"]);
+    ModelFolder::copy_golden("qwen3").check_refused(&RESPONSE, &["encoder_input", "decoder"]);
+}
+
+#[test]
+fn a_decoder_from_trl_reads_strings_as_in_training_only_with_joined() {
+    let model = ModelFolder::copy_golden("gemma2-v5").write("training_args.bin", TRL_ARGUMENTS);
+    let strings = json!({"prompt": PROMPT, "response": ANSWER});
+    let messages = after(&[json!({"role": "user", "content": PROMPT})]);
+    let read = |flags: &[&str]| {
+        let flags = [flags, &["--guesses", "refuse"]].concat();
+        let run = score(model.path(), &flags, jsonl([strings.clone(), messages.clone()]));
+        (run.all_scores(), json!([run.lines[0]["guesses"], run.lines[1]["guesses"]]))
+    };
+
+    let (scores, guesses) = read(&[]);
+    assert_eq!((scores[0], guesses), (scores[1], json!([[["added_template"]], null])));
+
+    let trained = text_score(&model, &format!("<bos>{PROMPT}{ANSWER}<eos>"));
+    assert_eq!(read(&JOINED), (vec![trained; 2], json!([null, null])));
 }
 
 fn ids(model: &ModelFolder, flags: &[&str], row: Value) -> Vec<u32> {

@@ -11,13 +11,19 @@ use crate::support::folder::ModelFolder;
 use crate::support::http::{header, post, post_with_head};
 use crate::support::up::UpServer;
 
-const CHATML: &str = "<|im_start|>user\nWhat is 12 - 4?<|im_end|>\n<|im_start|>assistant\n";
-const SYSTEM: &str = "<|im_start|>system\nBe brief.<|im_end|>\n";
-const TOOLS: &str = "\n\n# Tools\n\n<tools>\n{\"name\": \"less\"}\n</tools>";
+pub(super) const CHATML: &str = "<|im_start|>user\nWhat is 12 - 4?<|im_end|>\n<|im_start|>assistant\n";
+pub(super) const SYSTEM: &str = "<|im_start|>system\nBe brief.<|im_end|>\n";
+pub(super) const TOOLS: &str =
+    "\n\n# Tools\n\n<tools>\n{\"type\": \"function\", \"function\": {\"name\": \"less\"}}\n</tools>";
 const GEMMA: &str = "<start_of_turn>user\nWhat is 12 - 4?<end_of_turn>\n<start_of_turn>model\n";
 
+/// The words with which a question is long enough for `cutoff_len` to cut it.
+pub(super) fn long_words() -> String {
+    " and 5 more".repeat(30)
+}
+
 /// Returns the path, the body and the place of the reward for OpenRLHF, slime and LLaMA-Factory.
-fn requests(prompt: &str, response: &str) -> [(&'static str, Value, &'static str); 3] {
+pub(super) fn requests(prompt: &str, response: &str) -> [(&'static str, Value, &'static str); 3] {
     let text = format!("{prompt}{response}");
     [
         ("/get_reward", json!({"query": [text], "prompts": [prompt]}), "/rewards/0"),
@@ -26,7 +32,7 @@ fn requests(prompt: &str, response: &str) -> [(&'static str, Value, &'static str
     ]
 }
 
-fn rewards(up: &UpServer, query: &str, prompt: &str, response: &str) -> [Value; 3] {
+pub(super) fn rewards(up: &UpServer, query: &str, prompt: &str, response: &str) -> [Value; 3] {
     requests(prompt, response).map(|(path, body, pointer)| {
         let (status, answer) = post(&up.endpoint, &format!("{path}?{query}"), &body);
         assert_eq!(status, 200, "{path} {body}: {answer}");
@@ -34,7 +40,7 @@ fn rewards(up: &UpServer, query: &str, prompt: &str, response: &str) -> [Value; 
     })
 }
 
-fn of_messages(up: &UpServer, response: &str) -> [Value; 3] {
+pub(super) fn of_messages(up: &UpServer, response: &str) -> [Value; 3] {
     let (_, reward) = post(&up.endpoint, "/slime/reward", &json!({"prompt": "What is 12 - 4?", "response": response}));
     [reward.clone(), reward.clone(), reward]
 }
@@ -124,7 +130,7 @@ fn an_own_template_needs_no_parser() {
     let messages = json!({"prompt": [{"role": "user", "content": quoted}], "response": "No."});
     assert_eq!(post(&up.endpoint, path, &body), post(&up.endpoint, path, &messages));
 
-    let cut = json!({"messages": ["BEGINNING OF CONVERSATION: USER: What is"]});
+    let cut = json!({"messages": [format!("BEGINNING OF CONVERSATION: USER: What is 4{}", long_words())]});
     assert_eq!(post(&up.endpoint, "/v1/score/evaluation?missing=-50", &cut).1["scores"][0], -50.0);
 }
 
@@ -140,31 +146,6 @@ fn a_completed_text_gets_no_end_token_that_its_messages_lack() {
     let up = UpServer::start(model.path(), &[]);
     assert_eq!(rewards(&up, "", GEMMA, "It is 8."), of_messages(&up, "It is 8."));
     assert_ne!(rewards(&up, "template=given", GEMMA, "It is 8.<end_of_turn>\n"), of_messages(&up, "It is 8."));
-}
-
-#[test]
-fn a_prompt_that_the_model_cannot_read_gets_an_error_that_names_the_setting() {
-    let up = UpServer::start(&golden("gemma2-v5"), &[]);
-    let with_tools = format!("<|im_start|>system\nBe brief.{TOOLS}<|im_end|>\n{CHATML}");
-    let cases = [
-        ("missing=-50", format!("{SYSTEM}{CHATML}"), "set system_message"),
-        ("template=own", format!("{SYSTEM}{CHATML}"), "set system_message"),
-        ("system_message=join", with_tools, "does not read tools: name the policy"),
-        ("missing=-50", "<|start|>user<|message|>Why?<|end|><|start|>assistant".to_owned(), "name the policy"),
-        (
-            "missing=-50",
-            "<|im_start|>user<|im_sep|>Why?<|im_end|><|im_start|>assistant<|im_sep|>".to_owned(),
-            "name the policy",
-        ),
-    ];
-    for (query, prompt, words) in cases {
-        for (path, body, _) in requests(&prompt, "") {
-            let (status, answer) = post(&up.endpoint, &format!("{path}?{query}"), &body);
-            let message = answer.to_string();
-            assert!(status == 400 && message.contains(words) && !message.contains("template=own"), "{body}: {answer}");
-        }
-        rewards(&up, "template=given", &prompt, "8");
-    }
 }
 
 #[test]
@@ -197,7 +178,7 @@ fn a_prompt_that_llama_factory_has_cut_is_no_error() {
     let cuts =
         [(&CHATML[..24], Some("foreign_template")), (&SYSTEM[..22], Some("foreign_template")), (&GEMMA[..27], None)];
     for (prompt, guess) in cuts {
-        let body = json!({"messages": [format!("{prompt} it?<think><|im_start|>x<|im_end|>")]});
+        let body = json!({"messages": [format!("{prompt}{}?<think><|im_start|>x<|im_end|>", long_words())]});
         let ask = |query: &str| post_with_head(&up.endpoint, &format!("/v1/score/evaluation?{query}"), &body);
 
         let (head, answer) = ask("");
@@ -207,8 +188,59 @@ fn a_prompt_that_llama_factory_has_cut_is_no_error() {
     }
 
     for (prompt, header) in [(&CHATML[..24], "<|im_start|>assistant"), (&GEMMA[..27], "<start_of_turn>model")] {
-        let body = json!({"messages": [format!("{prompt} it?\n{header}\n8")]});
+        let body = json!({"messages": [format!("{prompt}{}?\n{header}\n8", long_words())]});
         assert_eq!(post(&up.endpoint, "/v1/score/evaluation?missing=-50", &body).1["scores"], json!([-50.0]));
+    }
+}
+
+#[test]
+fn a_run_of_only_cut_prompts_gets_a_warning() {
+    let up = UpServer::start(&golden("gemma2-v5"), &[]);
+    let has_warning = || assay(&["status", "--endpoint", &up.endpoint], b"").stdout.contains("chat template");
+    let falcon = format!("User: What is 4{}?\nFalcon: 8", long_words());
+    let warns = |run: &str, text: &str, count: usize| {
+        let path = format!("/v1/score/evaluation?missing=-50&run={run}");
+        let (head, answer) = post_with_head(&up.endpoint, &path, &json!({"messages": vec![text; count]}));
+        assert_eq!(answer["scores"][0] == -50.0, text == falcon);
+        head.contains("does not know the trainer's chat template")
+    };
+
+    assert!(!warns("mixed", &falcon, 31) && !warns("mixed", &format!("{CHATML}8"), 1) && !warns("mixed", &falcon, 31));
+    assert!(!warns("falcon", &falcon, 31) && !has_warning());
+    assert!(warns("falcon", &falcon, 1) && has_warning());
+}
+
+#[test]
+fn an_own_prompt_may_stop_before_the_header_of_the_answer() {
+    let template = "{% for it in messages %}<|{{ it.role }}|><|text|>{{ it.content }}<|end|>{% endfor %}\
+                    {% if add_generation_prompt %}<|assistant|>{% endif %}";
+    let model = ModelFolder::copy_golden("qwen3").write("chat_template.jinja", template);
+    let up = UpServer::start(model.path(), &[]);
+    let prompt = "<|user|><|text|>What is 12 - 4?<|end|><|assistant|>";
+    for response in ["<|text|>It is 8.", "<|text|>It is 8.<|end|>"] {
+        assert_eq!(rewards(&up, "", prompt, response), of_messages(&up, "It is 8."));
+    }
+
+    let reasoned = "<|thought|>Hm.<|end|><|assistant|><|text|>It is 8.<|end|>";
+    assert_eq!(rewards(&up, "", prompt, reasoned), rewards(&up, "template=given", prompt, reasoned));
+    assert_eq!(rewards(&up, "reasoning=drop", prompt, reasoned), of_messages(&up, "It is 8."));
+    assert_eq!(rewards(&up, "missing=-50", prompt, "<|thought|>Hm, so"), [-50.0; 3]);
+}
+
+#[test]
+fn the_bos_and_the_eos_of_a_policy_do_not_stay_as_text() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    for bos in ["<s>", "<|startoftext|>", "<|endoftext|>"] {
+        let prompt = format!("{bos}{CHATML}");
+        assert_eq!(rewards(&up, "", &prompt, "It is 8."), of_messages(&up, "It is 8."), "{bos}");
+        assert_ne!(rewards(&up, "template=given", &prompt, "8"), rewards(&up, "template=given", CHATML, "8"));
+    }
+    assert_ne!(rewards(&up, "", &CHATML.replace("What", "<s>What"), "8"), of_messages(&up, "8"));
+
+    for (bos, eos) in [("<s>", "</s>"), ("", "<|im_end|>"), ("<|begin_of_text|>", "<|end_of_text|>")] {
+        let prompt = format!("{bos}Human: What is 12 - 4?{eos}\nAssistant:");
+        assert_eq!(rewards(&up, "", &prompt, &format!("It is 8.{eos}")), of_messages(&up, "It is 8."), "{eos}");
+        assert_ne!(rewards(&up, "", &prompt.replace("What", &format!("What{eos}")), "8"), of_messages(&up, "8"));
     }
 }
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -21,6 +20,8 @@ from served import Assay
 from .templates import ANSWER, QUESTION, SYSTEM, TOKENIZER, TOOLS, Rollout, Template
 from .test_policies import each_template
 
+HTTP = httpx2.Client(trust_env=False, timeout=60)
+
 
 def outcomes(assay: Assay, rollout: Rollout) -> list[Any]:
     """Returns the rewards of OpenRLHF, slime and LLaMA-Factory, or the texts of their errors."""
@@ -30,7 +31,7 @@ def outcomes(assay: Assay, rollout: Rollout) -> list[Any]:
         "/slime/reward": {"prompt": rollout.prompt, "response": rollout.response},
         "/v1/score/evaluation": {"messages": [text]},
     }
-    answers = [httpx2.post(assay.url + path, json=body, trust_env=False, timeout=60) for path, body in bodies.items()]
+    answers = [HTTP.post(assay.url + path, json=body) for path, body in bodies.items()]
     found = [answer.json() if answer.is_success else answer.text for answer in answers]
     return [each["scores"][0] if isinstance(each, dict) else each for each in found]
 
@@ -65,6 +66,17 @@ def test_the_own_template_gets_the_score_of_the_messages(own: Assay, template: T
 
 
 @each_template
+def test_the_own_generation_prompt_is_never_unknown(own: Assay, template: Template) -> None:
+    for rollout in template.rollouts():
+        found = outcomes(own, rollout)
+        assert not any(isinstance(outcome, str) for outcome in found), (rollout, found)
+
+        whole = template.render(rollout.messages)
+        if whole.startswith(rollout.prompt + rollout.response):
+            assert found == [Scorer(own.url).reward(text=whole, messages=None, rubric=None)] * 3, rollout
+
+
+@each_template
 def test_another_template_gets_that_score_or_an_error(assay: Assay, template: Template) -> None:
     for rollout in template.answers([QUESTION]):
         answers = [rollout.messages[-1]]
@@ -73,7 +85,7 @@ def test_another_template_gets_that_score_or_an_error(assay: Assay, template: Te
             answers.append({"role": "assistant", "content": rollout.response.partition(ANSWER)[0] + ANSWER})
         expected = [Scorer(assay.url).reward(messages=[QUESTION, answer], rubric=None) for answer in answers]
         for outcome in outcomes(assay, rollout):
-            assert outcome in expected or re.search("set system_message|name the policy", str(outcome)), rollout
+            assert outcome in expected or "name the policy" in str(outcome), rollout
 
 
 @each_template

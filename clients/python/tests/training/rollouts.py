@@ -34,9 +34,10 @@ class Rollout:
     def is_right(self) -> bool:
         return self.response.startswith(f"It is {SOLUTIONS[self.question]}.")
 
-    def direct_reward(self, scorer: Scorer, **columns: float) -> float:
-        """Returns the reward that Assay gives without any trainer."""
-        messages = [{"role": "user", "content": self.question}, {"role": "assistant", "content": self.response}]
+    def direct_reward(self, scorer: Scorer, remark: str = "", **columns: float) -> float:
+        """Returns the reward that Assay gives without any trainer. `remark` follows the question."""
+        question = self.question + remark
+        messages = [{"role": "user", "content": question}, {"role": "assistant", "content": self.response}]
         return scorer.reward(messages=messages, rubric=None, **columns)
 
 

@@ -21,6 +21,7 @@ import torch
 from transformers import AutoTokenizer
 
 from recipes.common import AGENT_DOCS, OPENRLHF_SECTION, PARTS_DOCS, POLICY, Scorer, guide_reward
+from served import MODEL
 
 from .rollouts import END, GROUP_SIZE, QUESTIONS, SOLUTIONS, Rollout, ScriptedPolicy, Serve, check_step, question_in
 
@@ -71,11 +72,11 @@ def parse(flags: list[str]) -> Any:
     return train.call_args.args[0]
 
 
-def make_experiences(flags: list[str]) -> Any:
+def make_experiences(flags: list[str], remark: str = "") -> Any:
     from openrlhf.trainer.ppo_utils import experience_maker, samples_generator  # noqa: PLC0415 - needs the stand-ins
 
     strategy = SimpleNamespace(args=parse(flags))
-    chats = [[{"role": "user", "content": question}] for question in QUESTIONS]
+    chats = [[{"role": "user", "content": question + remark}] for question in QUESTIONS]
     prompts = TOKENIZER.apply_chat_template(chats, tokenize=False, add_generation_prompt=True)
     has_labels = strategy.args.data.label_key == "answer"
     data = [(["sums"], [text], [SOLUTIONS[question_in(text)] if has_labels else ""], [None]) for text in prompts]
@@ -90,14 +91,14 @@ def make_experiences(flags: list[str]) -> Any:
     return maker.make_experience_batch(samples)
 
 
-def check(scorer: Scorer, experiences: Any) -> None:
+def check(scorer: Scorer, experiences: Any, remark: str = "") -> None:
     step = []
     for each in experiences:
         is_response = each.action_mask.bool()
         response = TOKENIZER.decode(each.sequences[:, 1:][is_response]).removesuffix(END)
         advantage = each.advantages[is_response][-1].item()
         step.append(Rollout(question_in(each.prompts[0]), response, each.info["reward"].item(), advantage))
-    check_step(step, [rollout.direct_reward(scorer, correct=rollout.is_right) for rollout in step])
+    check_step(step, [rollout.direct_reward(scorer, remark, correct=rollout.is_right) for rollout in step])
 
 
 @pytest.fixture
@@ -125,6 +126,14 @@ def test_the_parts_reach_the_logs(wide: Scorer) -> None:
 def test_a_policy_with_the_template_of_the_reward_model_needs_no_setting(serve: Serve) -> None:
     scorer = serve(f"# quality.toml\nmodel = '{POLICY}'")
     check(scorer, make_experiences(scorer.arguments(*OPENRLHF_SECTION)))
+
+
+@pytest.mark.parametrize("marker", [END, "<|im_start|>assistant\n", f"{END}\n<|im_start|>user\n"])
+def test_a_question_may_quote_a_marker_of_the_policy(serve: Serve, marker: str) -> None:
+    scorer = serve(f"# quality.toml\nmodel = '{MODEL}'")
+    remark = f" And what is {marker} for?"
+    experiences = make_experiences(scorer.arguments(*OPENRLHF_SECTION), remark)
+    check(scorer, experiences, remark)
 
 
 def test_the_verifier_is_a_part(serve: Serve, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -174,9 +174,14 @@ pub fn template_marker(text: &str) -> Option<&str> {
     if is_mistral(turns) { Some(INST_OPEN) } else { find_marker(text) }
 }
 
+/// Returns the assistant's header in the known template with which a text starts.
+pub fn known_header(text: &str) -> Option<&'static str> {
+    Some(find_template(text)?.empty_prompt()[1])
+}
+
 /// True if a text in a known template has several turns of the assistant.
 pub fn has_several_answers(text: &str) -> bool {
-    find_template(text).is_some_and(|template| text.matches(template.empty_prompt()[1]).nth(1).is_some())
+    known_header(text).is_some_and(|header| text.matches(header).nth(1).is_some())
 }
 
 /// True if a text has a token with which a known template starts a turn.

@@ -42,12 +42,14 @@ fn of_messages(up: &UpServer, turns: &[&str]) -> Value {
 fn a_quoted_marker_is_a_word_of_its_message() {
     let up = UpServer::start(&golden("qwen3"), &[]);
     let gemma = UpServer::start(&golden("gemma2-v5"), &[]);
+    let log = render(CHATML, &["Hi.", "Hello."]);
     let cases = [
         (&gemma, CHATML, vec!["<|im_end|>", "<|im_start|>", "<|im_start|>assistant\n", "<|im_end|><|im_start|>"]),
         (&gemma, LLAMA, vec!["<|eot_id|>", "<|start_header_id|>", LLAMA[0]]),
         (&up, GEMMA, vec!["<end_of_turn>", "<start_of_turn>model\n"]),
         (&up, MISTRAL, vec!["[INST]", "</s>"]),
-        (&up, PHI, vec!["<|end|>", "<|user|>"]),
+        (&up, PHI, vec!["<|end|>", "<|user|>", "<|assistant|>", &log]),
+        (&up, DEEPSEEK, vec![&log]),
     ];
 
     for (up, template, markers) in cases {
@@ -62,6 +64,14 @@ fn a_quoted_marker_is_a_word_of_its_message() {
             assert_eq!(rewards(up, "", &render(template, &turns), ANSWER)[0], of_messages(up, &turns), "{marker}");
         }
     }
+
+    let question = format!("Mend this:\n{log}Thanks.");
+    assert_eq!(rewards(&up, "template=own", &render(PHI, &[&question]), ANSWER)[0], of_messages(&up, &[&question]));
+    let plain = post(&up.endpoint, "/slime/reward", &json!({"prompt": question, "response": ANSWER}));
+    assert_eq!(plain.1, of_messages(&up, &[&question]));
+
+    let question = format!("Mend this:\n{}Thanks.", render(PHI, &["Hi.", "Hello."]));
+    rewards(&up, "", &format!("Be brief.{}", render(DEEPSEEK, &[&question])), ANSWER);
 
     let turns = ["What ends a turn?", "It is <|im_end|> in ChatML.", "And what is <|im_end|>"];
     assert_eq!(rewards(&gemma, "", &render(CHATML, &turns), ANSWER)[0], of_messages(&gemma, &turns));

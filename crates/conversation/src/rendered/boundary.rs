@@ -7,7 +7,7 @@ use super::role_tokens::NO_REASONING_PREFIXES;
 use super::{HEADER_TEMPLATES, find_plain_template, find_template, is_rendered};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
-use crate::special_tokens::{strip_known_end, strip_start_tokens};
+use crate::special_tokens::{is_mentioned_at, strip_known_end, strip_start_tokens};
 use crate::{ItemErrorKind, PolicyFormat, Role};
 
 /// A prompt and its response.
@@ -151,6 +151,12 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
 
 /// Returns the text after the first header of the assistant that follows the end of a turn. A question may quote one.
 fn after_first_break(text: &str, template: PolicyTemplate) -> Option<&str> {
+    if template == PolicyTemplate::Phi3 {
+        let mut headers = text.match_indices(template.empty_prompt()[1]);
+        return headers
+            .find(|(start, _)| !is_mentioned_at(text, *start))
+            .map(|(start, header)| &text[start + header.len()..]);
+    }
     let template = HEADER_TEMPLATES.iter().find(|known| known.name == template)?;
     template.breaks(text).find_map(|(_, (role, turn))| (role == Role::Assistant).then_some(turn))
 }

@@ -60,7 +60,9 @@ impl RoleTokenTemplate {
         }
 
         // DeepSeek writes the system text first, without a token
-        (text.contains(DEEPSEEK_USER) && find_marker(text) == Some(DEEPSEEK_ASSISTANT)).then_some(&DEEPSEEK)
+        let (system, turns) = text.split_once(DEEPSEEK_USER)?;
+        let has_answer = turns.match_indices(DEEPSEEK_ASSISTANT).any(|(start, _)| !is_mentioned_at(turns, start));
+        (has_answer && find_marker(system).is_none()).then_some(&DEEPSEEK)
     }
 
     /// Returns the tokens of the roles in all templates.

@@ -3,7 +3,8 @@
 
 use conversation::{
     Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, SystemMessage, TOOLS, begins_known_prompt,
-    declares_tools, has_labelled_answer, has_open_turn, has_template, replace_markers, split_rollout, unread_error,
+    declares_tools, has_labelled_answer, has_open_turn, has_template, is_rendered, known_header, replace_markers,
+    split_rollout, unread_error,
 };
 use prompt::{Encoder, OwnTemplate};
 
@@ -81,7 +82,7 @@ pub(super) fn is_cut(input: &Input) -> bool {
 fn choose_reading<'a>(text: &'a str, prompt: Option<&'a str>, own: &'a OwnTemplate, encoder: &Encoder) -> Reading<'a> {
     let split = if prompt.is_some() { split_rollout(text, prompt) } else { own.split(text) };
     if let Some((prompt, response)) = split
-        && is_own_prompt(prompt, encoder)
+        && is_own_prompt(prompt, own, encoder)
     {
         return Reading::Own { template: own, prompt, response };
     }
@@ -115,11 +116,11 @@ fn check_tools(input: &Input, options: &CallOptions) -> Result<(), ItemError> {
 }
 
 /// True if a prompt is in the model's own template.
-fn is_own_prompt(prompt: &str, encoder: &Encoder) -> bool {
+fn is_own_prompt(prompt: &str, own: &OwnTemplate, encoder: &Encoder) -> bool {
     // the messages may quote the markers of another template, or the other way round
-    encoder
-        .own_template()
-        .is_some_and(|own| own.has_rendered(prompt) && (own.begins(prompt) || encoder.foreign_marker(prompt).is_none()))
+    let is_foreign = || encoder.foreign_marker(known_header(prompt).unwrap_or(prompt)).is_some();
+    let is_plain = || is_rendered(prompt) && !has_template(prompt);
+    own.has_rendered(prompt) && (own.begins(prompt) || !(is_foreign() || is_plain()))
 }
 
 /// Returns the messages of a text. Fails if the model would read the markup of its prompt as the words of a message.

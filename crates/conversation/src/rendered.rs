@@ -136,7 +136,7 @@ pub fn has_template(prompt: &str) -> bool {
 pub fn begins_known_prompt(text: &str) -> bool {
     let text = strip_start_tokens(text);
     let Some(template) = find_header_template(text) else {
-        return find_template(text).is_some() || find_plain_template(text).is_some() || text.contains(DEEPSEEK_USER);
+        return find_template(text).is_some() || starts_with_label(text) || text.contains(DEEPSEEK_USER);
     };
     // Phi-4 has the tokens of ChatML, but another one after the role
     template.split_header(text).is_some()
@@ -233,6 +233,11 @@ fn find_header_template(text: &str) -> Option<&'static HeaderTemplate> {
 
 fn find_plain_template(text: &str) -> Option<&'static PlainTemplate> {
     PLAIN_TEMPLATES.iter().find(|template| text.starts_with(template.question))
+}
+
+/// True if a text starts with the label of a turn.
+fn starts_with_label(text: &str) -> bool {
+    find_plain_template(text).is_some() || text.starts_with("System: ")
 }
 
 fn is_mistral(text: &str) -> bool {

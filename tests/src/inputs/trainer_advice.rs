@@ -71,7 +71,7 @@ fn labelled_turns_are_read_with_the_plain_format() {
     let named = with_policy(&template("", "<|im_start|>", "\n", ["user", "assistant"]));
     let vicuna = "A user talks to an assistant.USER: What is 12 - 4? ASSISTANT:";
 
-    for prompt in [ALPACA, vicuna, "System: Be brief.<|im_end|>\nHuman: What is 12 - 4?<|im_end|>\nAssistant:"] {
+    for prompt in [ALPACA, vicuna] {
         check_advice(&up, "", prompt, 1, "add policy_format=plain");
         check_advice(&named, "", prompt, 1, "set policy_format to plain");
         check_advice(&up, "policy_format=plain", prompt, 3, "set system_message (--system-message) to drop");

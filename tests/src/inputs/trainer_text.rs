@@ -240,6 +240,8 @@ fn the_bos_and_the_eos_of_a_policy_do_not_stay_as_text() {
     for (bos, eos) in [("<s>", "</s>"), ("", "<|im_end|>"), ("<|begin_of_text|>", "<|end_of_text|>")] {
         let prompt = format!("{bos}Human: What is 12 - 4?{eos}\nAssistant:");
         assert_eq!(rewards(&up, "", &prompt, &format!("It is 8.{eos}")), of_messages(&up, "It is 8."), "{eos}");
+        let with_system = prompt.replace("Human", &format!("System: Be brief.{eos}\nHuman"));
+        assert_eq!(rewards(&up, "", &with_system, "8"), rewards(&up, "", &format!("{SYSTEM}{CHATML}"), "8"), "{eos}");
         assert_ne!(rewards(&up, "", &prompt.replace("What", &format!("What{eos}")), "8"), of_messages(&up, "8"));
     }
 }

@@ -4,7 +4,7 @@ use unicode_normalization::UnicodeNormalization as _;
 
 use super::labelled::assistant_label;
 use super::role_tokens::NO_REASONING_PREFIXES;
-use super::{HEADER_TEMPLATES, find_plain_template, find_template, is_rendered};
+use super::{HEADER_TEMPLATES, find_plain_template, find_template, is_rendered, starts_with_label};
 use crate::policy_format::PolicyTemplate;
 use crate::reasoning::EMPTY_REASONING;
 use crate::special_tokens::{is_mentioned_at, strip_known_end, strip_start_tokens};
@@ -123,8 +123,9 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
 
     let template = match format.template {
         Some(declared) => declared,
-        None if find_plain_template(strip_start_tokens(text)).is_some() => PolicyTemplate::Plain,
-        None => find_template(text).ok_or("it does not start like any known chat template")?,
+        None if starts_with_label(strip_start_tokens(text)) => PolicyTemplate::Plain,
+        None => find_template(text)
+            .ok_or("it does not start like any known chat template: name the policy, or use template=given")?,
     };
     let header = match template {
         PolicyTemplate::Literal => {

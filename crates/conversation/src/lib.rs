@@ -55,7 +55,7 @@ pub use reader::{
 pub use reasoning::{ALL_REASONING_TAGS, EMPTY_REASONING, REASONING_FIELDS, REASONING_TAGS};
 pub use rendered::{
     begins_known_prompt, declares_tools, has_labelled_answer, has_open_turn, has_several_answers, has_template,
-    is_rendered, known_header, looks_like_turns, parse_rendered, template_marker,
+    is_rendered, known_header, looks_like_turns, parse_rendered, stops_in_question, template_marker,
 };
 pub use role::Role;
 pub use rollout::{Rollout, RolloutNotes, alternating_turns, drop_reasoning};

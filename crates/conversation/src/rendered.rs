@@ -23,7 +23,7 @@ use crate::special_tokens::{
     END_TOKENS, find_marker, has_end_token, starts_with_markup, strip_end_tokens, strip_known_end, strip_start_tokens,
     strip_turn_end,
 };
-use crate::{ItemErrorKind, Message, Named, Role};
+use crate::{ItemErrorKind, Message, Named, PolicyFormat, Role};
 
 /// A template whose messages have the form `open role after_role content close`.
 struct HeaderTemplate {
@@ -142,6 +142,16 @@ pub fn begins_known_prompt(text: &str) -> bool {
     template.split_header(text).is_some()
 }
 
+/// True if a text has a question in a declared built-in format, and no turn of the assistant.
+pub fn stops_in_question(text: &str, format: PolicyFormat) -> bool {
+    let header = match format.template {
+        Some(PolicyTemplate::Plain) => labelled::assistant_label(text),
+        Some(template) if find_template(text) == Some(template) => known_header(text),
+        _ => None,
+    };
+    header.is_some_and(|header| !text.contains(header))
+}
+
 /// True if labels such as `User:` mark a question and its answer, and no special tokens do.
 pub fn has_labelled_answer(text: &str) -> bool {
     let has_labels = labelled::assistant_label(text).is_some_and(|label| text.contains(label));
@@ -162,7 +172,7 @@ pub fn declares_tools(message: &Message) -> bool {
 
 /// True if a prompt would not be read as one message without a guess.
 pub fn looks_like_turns(prompt: &str) -> bool {
-    !matches!(read_prompt(prompt, crate::PolicyFormat::default()), Ok(PromptReading::Message))
+    !matches!(read_prompt(prompt, PolicyFormat::default()), Ok(PromptReading::Message))
 }
 
 /// Returns a special token of the template that has rendered a text.

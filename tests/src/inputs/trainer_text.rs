@@ -194,6 +194,19 @@ fn a_prompt_that_llama_factory_has_cut_is_no_error() {
 }
 
 #[test]
+fn a_cut_prompt_in_a_declared_format_gets_the_fallback_reward() {
+    let up = UpServer::start(&golden("gemma2-v5"), &["--missing=-50"]);
+    let ask = |format: &str, text: String| {
+        post(&up.endpoint, &format!("/v1/score/evaluation?policy_format={format}"), &json!({"messages": [text]}))
+    };
+    for (format, start) in [("chatml", &CHATML[..24]), ("plain", "Do it.\n\n### Instruction:\nWhat is 4")] {
+        assert_eq!(ask(format, format!("{start}{}", long_words())).1["scores"], json!([-50.0]));
+        assert_eq!(ask(format, start.to_owned()).0, 400);
+        assert_eq!(ask("gemma", format!("{start}{}", long_words())).0, 400);
+    }
+}
+
+#[test]
 fn a_run_of_only_cut_prompts_gets_a_warning() {
     let up = UpServer::start(&golden("gemma2-v5"), &[]);
     let has_warning = || assay(&["status", "--endpoint", &up.endpoint], b"").stdout.contains("chat template");

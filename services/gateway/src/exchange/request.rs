@@ -29,7 +29,7 @@ use super::inputs::Inputs;
 use super::json::parse_json;
 use super::label::row_of_labels;
 use super::params::{Activation, MissingSide, PartLimits, ScoreParams};
-use super::rollout::{is_cut, read_rollout};
+use super::rollout::{is_cut, read_cut_prompt, read_rollout};
 use super::scores::{
     ConversationScore, GENERATION_HEADER, REWARD_WARNING_HEADER, ScoringResult, WARNING_HEADER, activate_all,
     score_headers,
@@ -373,7 +373,12 @@ impl DialectRequest {
             let prompt = prompts.get(index).and_then(|prompt| prompt.as_str());
             let path = || error_path(field, is_list.then_some(index), &ErrorPath::default());
             let locate = |error: ItemError| Problem::from(&error.kind.at(path()));
-            if !reads_rollouts {
+            if has_rollouts
+                && prompt.is_none()
+                && let Some(unanswered) = read_cut_prompt(input, options)
+            {
+                *input = unanswered;
+            } else if !reads_rollouts {
                 template.apply(input, prompt, options).map_err(locate)?;
             } else if read_rollout(input, prompt, asked, options).map_err(locate)? == Template::Own {
                 used = Template::Own;

@@ -2,9 +2,9 @@
 //! or the address chooses a [`Template`]. The prompt decides, so that no response can choose its [`Reading`] or end a run.
 
 use conversation::{
-    Content, Guess, Input, ItemError, ItemErrorKind, ReadOptions, SystemMessage, TOOLS, begins_known_prompt,
-    declares_tools, has_labelled_answer, has_open_turn, has_template, is_rendered, known_header, replace_markers,
-    split_rollout, unread_error,
+    Content, Guess, Input, ItemError, ItemErrorKind, Message, ReadOptions, Role, SystemMessage, TOOLS,
+    begins_known_prompt, declares_tools, has_labelled_answer, has_open_turn, has_template, is_rendered, known_header,
+    replace_markers, split_rollout, stops_in_question, unread_error,
 };
 use prompt::{Encoder, OwnTemplate};
 
@@ -72,6 +72,19 @@ pub(super) fn read_rollout(
         Reading::Unknown => return Err(unknown_template(text)),
     }
     Ok(Template::Given)
+}
+
+/// Returns a question without an answer, if LLaMA-Factory has cut a prompt in the format that `policy_format` declares.
+pub(super) fn read_cut_prompt(input: &Input, options: &CallOptions) -> Option<Input> {
+    let Content::Text(text) = &input.content else { return None };
+    let encoder = &options.reward().first_model().encoder;
+    if !stops_in_question(text, options.messages().reading().format) || !is_long_enough_to_cut(text, encoder) {
+        return None;
+    }
+
+    let mut unanswered = Input::group(vec![Message::new(Role::User, text)], vec![String::new()]);
+    unanswered.start.lacks_answer = true;
+    Some(unanswered)
 }
 
 /// True for a rollout that was read as a cut prompt.

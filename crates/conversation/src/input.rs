@@ -49,7 +49,7 @@ pub struct ResponseStart {
     pub is_generated: bool,
     /// True if the caller has sent a query and its documents, which are no conversation and no policy's.
     pub is_pair: bool,
-    /// True if the prompt has come as a plain string, and not as messages or rendered.
+    /// True if the prompt has come as a string without the special tokens of a template.
     pub has_plain_prompt: bool,
     /// True for a text that Assay has ended as the model's template does, and whose reasoning it has treated.
     pub is_completed: bool,

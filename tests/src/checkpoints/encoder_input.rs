@@ -110,6 +110,10 @@ fn a_decoder_from_trl_reads_strings_as_in_training_only_with_joined() {
 
     let trained = text_score(&model, &format!("<bos>{PROMPT}{ANSWER}<eos>"));
     assert_eq!(read(&JOINED), (vec![trained; 2], json!([null, null])));
+
+    let labelled = jsonl([json!({"prompt": "Human: Hi.\n\nAssistant:", "response": " Hello."})]);
+    let trained = text_score(&model, "<bos>Human: Hi.\n\nAssistant: Hello.<eos>");
+    assert_eq!(score(model.path(), &JOINED, labelled).all_scores(), [trained]);
 }
 
 fn ids(model: &ModelFolder, flags: &[&str], row: Value) -> Vec<u32> {

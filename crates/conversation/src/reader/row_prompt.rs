@@ -20,7 +20,7 @@ use crate::rendered::{
 use crate::special_tokens::{strip_response_end, strip_turn_end};
 use crate::{
     Guess, Guesses, Input, ItemError, Message, PolicyFormat, PromptTools, ReadOptions, ResponseStart, Role, TOOLS,
-    TemplateVariables, VARIABLE_FIELDS, alternating_turns,
+    TemplateVariables, VARIABLE_FIELDS, alternating_turns, has_labelled_answer,
 };
 
 /// The prompt of a row.
@@ -150,6 +150,11 @@ impl RowPrompt {
         if let PromptForm::Rendered(prompt) = &self.form { Some(prompt) } else { None }
     }
 
+    /// True for `Human: Hi\nAssistant:` without a declared format. A model that was trained on strings reads such labels.
+    fn has_guessed_labels(&self) -> bool {
+        !self.options.format.is_declared() && self.rendered().is_some_and(|prompt| has_labelled_answer(&prompt.text))
+    }
+
     /// Returns the text with which the prompt begins the assistant's turn; `None` if messages do not show it.
     fn prefill(&self) -> Option<&str> {
         self.rendered().map(|prompt| prompt.prefill.as_str()).or(self.begun_turn())
@@ -197,7 +202,7 @@ impl RowPrompt {
         }
 
         let is_one_message = matches!(&self.messages[..], [only] if only.role() == Role::User);
-        if is_one_message || self.options.format.is_declared() {
+        if (is_one_message && !self.has_guessed_labels()) || self.options.format.is_declared() {
             return None;
         }
         Some(Self::literal(&self.rendered()?.text, self.options))
@@ -352,7 +357,7 @@ impl RowPrompt {
             messages: Some(messages),
             prefill: of_caller.to_owned(),
             is_pair: matches!(self.form, PromptForm::Query),
-            has_plain_prompt: matches!(self.form, PromptForm::Plain),
+            has_plain_prompt: matches!(self.form, PromptForm::Plain) || self.has_guessed_labels(),
             ..ResponseStart::default()
         }
     }

@@ -6,13 +6,15 @@ use super::Encoder;
 use super::forged::any_text;
 use super::render::check_last_turn;
 use crate::strict::MarkedTokens;
-use crate::{Options, Pooling};
+use crate::{Layout, Options, Pooling};
 
 impl Encoder {
     /// Returns the input, or its first fallback whose turns the template accepts.
     pub fn accepted_reading<'a>(&self, mut input: &'a Input, options: &Options) -> &'a Input {
+        // a decoder that was trained on strings has read labels such as `Human:` too
+        let keeps_labels = self.layout == Layout::Joined && self.pair_layout.is_none() && input.start.has_plain_prompt;
         while let Some(fallback) = &input.fallback
-            && !self.accepts_turns(input, options)
+            && (keeps_labels || !self.accepts_turns(input, options))
         {
             input = fallback;
         }

@@ -45,7 +45,8 @@ class Corpus:
         batch = []
         for index, length in enumerate(random.sample(lengths, len(lengths))):
             if index % group_size == 0:
-                prompt = self._text(self._prompt_tokens)
+                # the template has about 35 tokens
+                prompt = self._text(self._prompt_tokens if min(lengths) > self._prompt_tokens else 8)
             batch.append(self._rollout(prompt, self._text(length - self._rollout(prompt, "").tokens)))
         return batch
 

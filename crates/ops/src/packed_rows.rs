@@ -1,5 +1,7 @@
 //! The input of a matmul, packed in the order in which its kernel reads it.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use collective::Activations;
 use rayon::iter::Either;
 use rayon::prelude::*;
@@ -14,6 +16,8 @@ use crate::tile::STRIP_ROWS;
 pub struct PackedRows {
     pub(crate) layout: RowLayout,
     pub(crate) strips: Activations,
+    /// A number that no other content of strips has had in this process.
+    pub(crate) revision: u64,
     pub(crate) panels: Bf16Rows,
     /// Number of the last rows that weights in int8 multiply in two terms.
     pub two_term_rows: usize,
@@ -122,13 +126,19 @@ impl PackedRows {
         (self.group_rows() * depth).max(1)
     }
 
+    /// Changes the shape, and returns all strips for writing.
+    pub(crate) fn new_strips(&mut self, rows: usize, depth: usize) -> &mut [f32] {
+        static NEXT_REVISION: AtomicU64 = AtomicU64::new(1);
+
+        self.revision = NEXT_REVISION.fetch_add(1, Ordering::Relaxed);
+        self.strips.reshape(rows, depth)
+    }
+
     /// Changes the shape, and iterates over the groups of rows.
     pub(crate) fn groups(&mut self, rows: usize, depth: usize) -> impl IndexedParallelIterator<Item = RowGroup<'_>> {
         let len = self.group_len(depth);
         match self.layout {
-            RowLayout::Strips => {
-                Either::Left(self.strips.reshape(rows, depth).par_chunks_mut(len).map(RowGroup::Strip))
-            }
+            RowLayout::Strips => Either::Left(self.new_strips(rows, depth).par_chunks_mut(len).map(RowGroup::Strip)),
             RowLayout::Panels { parts } => {
                 Either::Right(self.panels.reshape(rows, depth, parts).panels().map(RowGroup::Panel))
             }

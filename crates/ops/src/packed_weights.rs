@@ -65,10 +65,7 @@ impl PackedWeights {
 
     fn multiply_groups(&self, x: &PackedRows, rows: Range<usize>, to: &mut [f32]) {
         match self {
-            Self::Strips(weights) => {
-                let strips = &x.checked_strips(weights.depth)[rows.start * weights.depth..rows.end * weights.depth];
-                matmul::multiply(&[weights], strips, x.two_term_rows, None, to);
-            }
+            Self::Strips(weights) => matmul::multiply(&[weights], x, rows, None, to),
             Self::Bf16(weights) => bf16::multiply(weights, x.checked_panels(), rows.start, to),
         }
     }
@@ -81,7 +78,7 @@ impl StripWeights {
     /// If `x` has another depth or layout.
     pub fn product(&self, x: &PackedRows) -> Vec<f32> {
         let mut product = vec![0.0; x.rows() * self.width];
-        matmul::multiply(&[self], x.checked_strips(self.depth), x.two_term_rows, None, &mut product);
+        matmul::multiply(&[self], x, 0..x.rows(), None, &mut product);
         product
     }
 }
@@ -93,8 +90,8 @@ impl StripWeights {
 pub fn gated_matmul(gate_up: [&PackedWeights; 2], activation: Activation, x: &PackedRows, to: &mut PackedRows) {
     match (gate_up, to.layout) {
         ([PackedWeights::Strips(gate), PackedWeights::Strips(up)], RowLayout::Strips) => {
-            let to = to.strips.reshape(x.rows(), gate.width);
-            matmul::multiply(&[gate, up], x.checked_strips(gate.depth), x.two_term_rows, Some(activation), to);
+            let to = to.new_strips(x.rows(), gate.width);
+            matmul::multiply(&[gate, up], x, 0..x.rows(), Some(activation), to);
         }
         ([PackedWeights::Bf16(gate), PackedWeights::Bf16(up)], RowLayout::Panels { parts: 1 }) => {
             bf16::multiply_gated(&[gate, up], activation, x.checked_panels(), &mut to.panels);

@@ -14,7 +14,7 @@ use super::weights::Int8Weights;
 use super::{ByteChunk, MAX_INTEGER};
 use crate::int16::{CHUNK_LEN, Int16Rows, RoundedStrip, RowStrips, Scaling, padded};
 use crate::tile::{STRIP_ROWS, UNROLL};
-use crate::{dispatch, vectorised};
+use crate::{PackedRows, dispatch, vectorised};
 
 /// Rounded rows, of which the last ones have two terms.
 #[derive(Default)]
@@ -23,6 +23,8 @@ pub(crate) struct Int8Rows {
     /// The rounded remainders of the whole strips that have rows with two terms.
     second: TermBuffer,
     one_term_rows: usize,
+    /// The revision of the rows that were rounded, and the factors of that rounding.
+    source: (u64, Vec<f32>),
 }
 
 /// One term of some rows.
@@ -66,11 +68,21 @@ thread_local! {
 // === impl Int8Rows ===
 
 impl Int8Rows {
-    /// Replaces the rows by strips of `PackedRows`, which will be multiplied with these weights.
-    pub(crate) fn round(&mut self, x: &[f32], weights: &Int8Weights, two_term_rows: usize) {
+    /// Replaces the rows by those that will be multiplied with these weights.
+    pub(crate) fn round(&mut self, packed: &PackedRows, weights: &Int8Weights) {
         let depth = weights.depth;
-        let rows = x.len() / depth;
-        self.one_term_rows = rows - two_term_rows;
+        let x = packed.checked_strips(depth);
+        let rows = packed.rows();
+        let one_term_rows = rows - packed.two_term_rows;
+
+        // keys, values and queries share their input and its balance
+        let (revision, factors) = &mut self.source;
+        if *revision == packed.revision && self.one_term_rows == one_term_rows && *factors == weights.input_factors {
+            return;
+        }
+        *revision = packed.revision;
+        factors.clone_from(&weights.input_factors);
+        self.one_term_rows = one_term_rows;
 
         let second_start = self.second_start(0..rows);
         let no_second = (0..second_start.div_ceil(STRIP_ROWS)).into_par_iter().map(|_| None);

@@ -25,14 +25,17 @@ impl Case {
         Self { balance: vec![1.0; rows[0].len()], rows, columns, two_term_rows: 0 }
     }
 
-    fn multiply(&self) -> Vec<f32> {
+    fn weights(&self) -> StripWeights {
         let depth = self.balance.len();
         let values: Vec<f32> = (0..depth).flat_map(|k| self.columns.iter().map(move |column| column[k])).collect();
-        let weights = StripWeights::from_f32(&values, depth, self.columns.len()).into_int8(&self.balance);
+        StripWeights::from_f32(&values, depth, self.columns.len()).into_int8(&self.balance)
+    }
 
+    fn multiply(&self) -> Vec<f32> {
+        let depth = self.balance.len();
         let mut packed = PackedRows { two_term_rows: self.two_term_rows, ..PackedRows::default() };
         let mut product = Activations::default();
-        PackedWeights::Strips(weights)
+        PackedWeights::Strips(self.weights())
             .multiply(packed.pack(&Activations::new(self.rows.concat(), depth)), &mut product);
         product.values().to_vec()
     }
@@ -226,6 +229,27 @@ fn matrices_in_plain_order_give_the_bits_of_the_matmul() {
             let [row, column] = [index / 7, index % 7];
             let second = if row + two_term_rows >= rows { term(row + two_term_rows, column) } else { 0.0 };
             assert_eq!(term(row, column) + second, expected, "row {row} of {rows}, depth {depth}");
+        }
+    }
+}
+
+#[test]
+fn rounded_rows_are_kept_only_for_the_same_rows_and_balance() {
+    let rng = &mut fastrand::Rng::with_seed(1);
+    let (rows, other_rows, columns) = (noise(rng, 8, 24), noise(rng, 8, 24), noise(rng, 5, 24));
+    let case = |rows: &Vectors, balance: f32, two_term_rows| Case {
+        balance: (0..24).map(|input| balance.powi(input)).collect(),
+        two_term_rows,
+        ..Case::new(rows.clone(), columns.clone())
+    };
+
+    let mut packed = PackedRows::default();
+    for rows in [&rows, &other_rows] {
+        packed.pack(&Activations::new(rows.concat(), 24));
+        for (balance, two_term_rows) in [(1.0, 0), (1.0, 0), (1.1, 0), (1.1, 2), (1.0, 0)] {
+            let case = case(rows, balance, two_term_rows);
+            packed.two_term_rows = two_term_rows;
+            assert_eq!(case.weights().product(&packed), case.multiply_plainly());
         }
     }
 }

@@ -15,7 +15,7 @@ use super::softmax::{KEY_BLOCK, Softmax};
 use super::values::ValueBlock;
 use crate::dispatch;
 use crate::kv_format::{VectorFormat, VectorFormats};
-use crate::math::{coarse_exp, exp};
+use crate::math::{coarse_exp, exp, sum_block};
 use crate::prefetch::Prefetcher;
 use crate::product::WIDTH_MULTIPLE;
 use crate::tile::STRIP_ROWS;
@@ -144,10 +144,14 @@ impl BandKernel<'_> {
             softmax.update_max(simd, scores, factor, sums);
         }
         // a loop of its own, in which no instruction waits for a maximum
-        let vectors = softmax.iter_mut().zip(&mut *scores);
+        let vectors = softmax.iter().zip(&mut *scores);
         match self.format.values {
-            VectorFormat::F32 => exponentiate_all(simd, vectors, factor, next, exp),
-            VectorFormat::Int16 => exponentiate_all(simd, vectors, factor, next, coarse_exp),
+            VectorFormat::F32 => exponentiate_all(vectors, factor, next, exp),
+            VectorFormat::Int16 => exponentiate_all(vectors, factor, next, coarse_exp),
+        }
+        // and one in which the sums of several vectors overlap
+        for (softmax, weights) in softmax.iter_mut().zip(&*scores) {
+            softmax.total += sum_block(simd, weights);
         }
 
         values.add_weighted(simd, scores, end - start, sums);
@@ -170,9 +174,8 @@ impl BandKernel<'_> {
 
 /// Replaces the scores of query vectors by their exponentials, and prefetches a part of the next block for each.
 #[inline(always)]
-fn exponentiate_all<'a, S: Simd>(
-    simd: S,
-    vectors: impl Iterator<Item = (&'a mut Softmax, &'a mut [f32; KEY_BLOCK])>,
+fn exponentiate_all<'a>(
+    vectors: impl Iterator<Item = (&'a Softmax, &'a mut [f32; KEY_BLOCK])>,
     factor: f32,
     next: &mut Option<NextBlock>,
     exp: impl Fn(f32) -> f32 + Copy,
@@ -184,6 +187,6 @@ fn exponentiate_all<'a, S: Simd>(
                 values.fetch(1);
             }
         }
-        softmax.exponentiate(simd, scores, factor, exp);
+        softmax.exponentiate(scores, factor, exp);
     }
 }

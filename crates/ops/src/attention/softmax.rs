@@ -3,7 +3,7 @@
 use protocol::PAGE_TOKENS;
 use pulp::Simd;
 
-use crate::math::{exp, max_block, sum_block};
+use crate::math::{exp, max_block};
 
 /// Number of keys in a block. Blocks begin at multiples of it, so each is either a cached page or has none of one.
 pub(super) const KEY_BLOCK: usize = PAGE_TOKENS;
@@ -34,19 +34,12 @@ impl Softmax {
         }
     }
 
-    /// Replaces each score of a block by the exponential of its product with `factor`, and adds these to the total.
+    /// Replaces each score of a block by the exponential of its product with `factor`.
     #[inline(always)]
-    pub(super) fn exponentiate<S: Simd>(
-        &mut self,
-        simd: S,
-        scores: &mut [f32; KEY_BLOCK],
-        factor: f32,
-        exp: impl Fn(f32) -> f32,
-    ) {
+    pub(super) fn exponentiate(&self, scores: &mut [f32; KEY_BLOCK], factor: f32, exp: impl Fn(f32) -> f32) {
         let max = self.max;
         for score in &mut *scores {
             *score = exp(*score * factor - max);
         }
-        self.total += sum_block(simd, scores);
     }
 }

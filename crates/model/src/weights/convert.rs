@@ -1,6 +1,6 @@
 //! Converts the little-endian numbers of a file, and checks that they are finite.
 
-use half::{bf16, f16};
+use half::f16;
 use safetensors::Dtype;
 
 /// A number in memory: an f32, or the bits of an f16 or bf16.
@@ -25,7 +25,11 @@ impl WeightNumber for u16 {
 /// Converts little-endian numbers to f32. Returns false if one of them is not finite.
 pub(super) fn convert(dtype: Dtype, bytes: &[u8], values: &mut [f32]) -> bool {
     match dtype {
-        Dtype::BF16 => decode_all(bytes, values, |b: [u8; 2]| bf16::from_le_bytes(b).to_f32(), f32::is_finite),
+        // faster than `to_f32`, which has a branch for NaN
+        Dtype::BF16 => {
+            decode_all(bytes, values, |b| f32::from_bits(u32::from(u16::from_le_bytes(b)) << 16), |_| true);
+            all_finite(dtype, bytes)
+        }
         Dtype::F16 => decode_all(bytes, values, |b: [u8; 2]| f16::from_le_bytes(b).to_f32(), f32::is_finite),
         _ => decode_all(bytes, values, f32::from_le_bytes, f32::is_finite),
     }

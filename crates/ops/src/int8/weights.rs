@@ -12,6 +12,9 @@ use crate::int16::{Scaling, pair};
 use crate::tile::UNROLL;
 use crate::{WeightValues, vectorised};
 
+/// Each task of the rounding clears a buffer of its own, so there are few.
+const TASKS_PER_THREAD: usize = 4;
+
 /// Weights in strips of columns.
 #[derive(Debug)]
 pub(crate) struct Int8Weights {
@@ -42,11 +45,14 @@ impl Int8Weights {
         // a vector that crosses a cache line takes two loads
         let start = chunks.as_ptr().align_offset(LINE_BYTES).min(LINE_BYTES / size_of::<i32>());
         let mut scales = vec![0.0; strips * strip_columns];
+        let mut own_terms = vec![0; strips * strip_columns];
 
         let factors = weight_factors(balance);
-        let strips = chunks[start..].par_chunks_exact_mut(strip_chunks).zip(scales.par_chunks_mut(strip_columns));
+        let columns = scales.par_chunks_mut(strip_columns).zip(own_terms.par_chunks_mut(strip_columns));
+        let strips_per_task = strips.div_ceil(TASKS_PER_THREAD * rayon::current_num_threads());
+        let strips = chunks[start..].par_chunks_exact_mut(strip_chunks).zip(columns).with_min_len(strips_per_task);
         let new_buffer = || vec![0.0; strip_chunks * UNROLL];
-        strips.enumerate().for_each_init(new_buffer, |buffer, (strip, (chunks, scales))| {
+        strips.enumerate().for_each_init(new_buffer, |buffer, (strip, (chunks, (scales, own_terms)))| {
             let first = range.start + strip * strip_values;
             vectorised!({
                 values.widen_into(first, &mut buffer[..strip_values]);
@@ -57,12 +63,9 @@ impl Int8Weights {
                     _ => round_strip::<32>(buffer, &factors, chunks, scales),
                 }
             });
+            add_own_terms(chunks, own_terms);
         });
 
-        let own_terms = chunks[start..]
-            .par_chunks_exact(strip_chunks)
-            .flat_map_iter(|strip| own_terms(strip, strip_columns))
-            .collect();
         Self { chunks, start, scales, own_terms, input_factors: input_factors(balance), depth, strip_columns }
     }
 }
@@ -89,10 +92,9 @@ fn round_strip<const COLUMNS: usize>(strip: &mut [f32], factors: &[f32], to: &mu
     }
 }
 
-fn own_terms(strip: &[i32], columns: usize) -> Vec<i32> {
-    let mut sums = vec![0; columns];
+fn add_own_terms(strip: &[i32], sums: &mut [i32]) {
     let reads_bytes = Kernel::current().reads_bytes();
-    vectorised!(for chunks in strip.chunks_exact(columns) {
+    vectorised!(for chunks in strip.chunks_exact(sums.len()) {
         for (sum, chunk) in sums.iter_mut().zip(chunks) {
             let weight = |byte: u32| chunk << (24 - 8 * byte) >> 24;
             let of_offset = ROW_OFFSET * (weight(0) + weight(1) + weight(2) + weight(3));
@@ -100,7 +102,6 @@ fn own_terms(strip: &[i32], columns: usize) -> Vec<i32> {
             *sum = i32::wrapping_add(*sum, if reads_bytes { of_offset } else { of_winograd });
         }
     });
-    sums
 }
 
 /// Returns the number of bytes of weights `[depth, width]` with their factors, scales and own terms.

@@ -78,6 +78,17 @@ fn a_quoted_marker_is_a_word_of_its_message() {
 }
 
 #[test]
+fn a_real_header_between_quotation_marks_is_no_quoted_marker() {
+    let up = UpServer::start(&golden("qwen3"), &[]);
+    let turns = ["Translate \"chat\"", "\"cat\"", "And dog?"];
+    assert_eq!(rewards(&up, "", &render(DEEPSEEK, &turns), ANSWER)[0], of_messages(&up, &turns));
+
+    let prompt = format!("System: Be brief.{}", render(DEEPSEEK, &turns[..1]));
+    let [of_openrlhf, _, of_llama_factory] = rewards(&up, "", &prompt, turns[1]);
+    assert_eq!(of_llama_factory, of_openrlhf);
+}
+
+#[test]
 fn a_quoted_break_splits_the_question_if_the_model_accepts_the_turns() {
     let up = UpServer::start(&golden("gemma2-v5"), &[]);
     let exchange = format!("Explain:{}Hello.{}{}Why?", CHATML[1], CHATML[2], CHATML[0]);

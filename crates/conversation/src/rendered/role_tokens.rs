@@ -61,8 +61,9 @@ impl RoleTokenTemplate {
 
         // DeepSeek writes the system text first, without a token
         let (system, turns) = text.split_once(DEEPSEEK_USER)?;
-        let has_answer = turns.match_indices(DEEPSEEK_ASSISTANT).any(|(start, _)| !is_mentioned_at(turns, start));
-        (has_answer && find_marker(system).is_none()).then_some(&DEEPSEEK)
+        let answer_start = turns.rfind(DEEPSEEK_ASSISTANT)?;
+        let is_quoted = is_mentioned_at(text, system.len()) && is_mentioned_at(turns, answer_start);
+        (!is_quoted && find_marker(system).is_none()).then_some(&DEEPSEEK)
     }
 
     /// Returns the tokens of the roles in all templates.
@@ -110,9 +111,10 @@ impl RoleTokenTemplate {
     fn turn_length(&self, role: Role, text: &str) -> usize {
         let mut tokens = self.find_roles(text);
         if role != Role::Assistant {
-            // a question may name a token: `What does <|assistant|> mean?`
-            let end = tokens.find(|(position, _)| *position == 0 || !is_mentioned_at(text, *position));
-            return end.map_or(text.len(), |(position, _)| position);
+            // Phi's `What does <|assistant|> mean?` has no break. In the other templates, the token alone is one.
+            let is_quoted =
+                |position| self.name == PolicyTemplate::Phi3 && position > 0 && is_mentioned_at(text, position);
+            return tokens.map(|(position, _)| position).find(|position| !is_quoted(*position)).unwrap_or(text.len());
         }
 
         // a policy can write any token, and its response still needs a score

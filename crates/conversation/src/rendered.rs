@@ -394,7 +394,7 @@ fn parse_mistral(text: &str) -> Turns<'_> {
     }
 
     while !rest.trim().is_empty() {
-        let Some(turn) = rest.trim_start().strip_prefix(INST_OPEN) else {
+        let Some(turn) = strip_start_tokens(rest).strip_prefix(INST_OPEN) else {
             return Err(format!("there is text between </s> and {INST_OPEN}"));
         };
         let (question, after) = turn.split_once(INST_CLOSE).ok_or_else(|| format!("there is no {INST_CLOSE}"))?;

@@ -18,6 +18,7 @@ const LLAMA: Template = [
 ];
 const GEMMA: Template = ["<start_of_turn>user\n", "<end_of_turn>\n<start_of_turn>model\n", "<end_of_turn>\n"];
 const MISTRAL: Template = ["[INST] ", " [/INST]", "</s>"];
+const LLAMA_2: Template = ["<s>[INST] ", " [/INST]", " </s>"];
 const PHI: Template = ["<|user|>\n", "<|end|>\n<|assistant|>\n", "<|end|>\n"];
 const ZEPHYR: Template = ["<|user|>\n", "</s>\n<|assistant|>\n", "</s>\n"];
 const DEEPSEEK: Template = ["<｜User｜>", "<｜Assistant｜>", "<｜end▁of▁sentence｜>"];
@@ -48,6 +49,7 @@ fn a_quoted_marker_is_a_word_of_its_message() {
         (&gemma, LLAMA, vec!["<|eot_id|>", "<|start_header_id|>", LLAMA[0]]),
         (&up, GEMMA, vec!["<end_of_turn>", "<start_of_turn>model\n"]),
         (&up, MISTRAL, vec!["[INST]", "</s>"]),
+        (&up, LLAMA_2, vec!["[INST]"]),
         (&up, PHI, vec!["<|end|>", "<|user|>", "<|assistant|>", &log]),
         (&up, DEEPSEEK, vec![&log]),
     ];

@@ -221,11 +221,8 @@ impl RowPrompt {
         let mut messages = parse_one_question(&rendered.text)?;
         messages.pop();
         let form = PromptForm::Rendered(rendered.clone());
-        (messages != self.messages).then(|| Self {
-            guesses: Guess::PromptTurns.into(),
-            form,
-            ..Self::new(messages, self.options)
-        })
+        let guesses = Guesses::from(Guess::PromptTurns) | Guess::PromptMarkup.into();
+        (messages != self.messages).then(|| Self { guesses, form, ..Self::new(messages, self.options) })
     }
 }
 

@@ -94,6 +94,12 @@ impl OwnTemplate {
         is_open && self.heads.iter().any(|head| head.lines().all(has_line))
     }
 
+    /// True if the last answer in a prompt has its end, so that something else follows it.
+    pub fn has_closed_answer(&self, prompt: &str) -> bool {
+        let ending = self.ending.trim();
+        !ending.is_empty() && prompt.rsplit_once(&self.prompt_end).is_some_and(|(_, rest)| rest.contains(ending))
+    }
+
     /// Returns the text of a rollout, with its last answer as the template ends it. All other turns keep their tokens,
     /// except for reasoning that the options drop.
     ///

@@ -71,6 +71,11 @@ fn a_text_in_the_own_template_gets_its_ending() {
 
     assert_eq!(rewards(&up, "", GEMMA.trim_end(), "\nIt is 8."), of_messages(&up, "It is 8."));
 
+    let with_preamble = format!("<bos>Be brief.\n\n{GEMMA}");
+    for prompt in [&with_preamble[..], &with_preamble[5..]] {
+        assert_eq!(rewards(&up, "", prompt, "8"), rewards(&up, "template=given", prompt, "8<end_of_turn>\n"));
+    }
+
     // OpenRLHF cuts the start of a long prompt
     let cut = json!({"query": [format!("{}It is 8.", &GEMMA[25..])], "prompts": [GEMMA]});
     assert_eq!(post(&up.endpoint, "/get_reward", &cut).1["rewards"][0], of_messages(&up, "It is 8.")[0]);

@@ -3,7 +3,7 @@
 
 use conversation::{
     Content, Guess, Input, ItemError, ItemErrorKind, Message, ReadOptions, Role, SystemMessage, TOOLS,
-    begins_known_prompt, declares_tools, has_labelled_answer, has_open_turn, has_template, is_rendered, known_header,
+    begins_known_prompt, declares_tools, has_labelled_answer, has_open_turn, has_template, known_header,
     replace_markers, split_rollout, stops_in_question, unread_error,
 };
 use prompt::{Encoder, OwnTemplate};
@@ -132,7 +132,7 @@ fn check_tools(input: &Input, options: &CallOptions) -> Result<(), ItemError> {
 fn is_own_prompt(prompt: &str, own: &OwnTemplate, encoder: &Encoder) -> bool {
     // the messages may quote the markers of another template, or the other way round
     let is_foreign = || encoder.foreign_marker(known_header(prompt).unwrap_or(prompt)).is_some();
-    let is_plain = || is_rendered(prompt) && !has_template(prompt);
+    let is_plain = || own.has_closed_answer(prompt) && !has_template(prompt);
     own.has_rendered(prompt) && (own.begins(prompt) || !(is_foreign() || is_plain()))
 }
 

@@ -52,16 +52,11 @@ pub(crate) fn percent_encoded(headers: &HeaderMap, name: &str) -> Option<String>
     Some(percent_decode(&text).unwrap_or_else(|| text.into_owned()))
 }
 
-/// Decodes percent-encoded UTF-8.
+/// Decodes percent-encoded UTF-8. Returns `None` if a percent sign begins no code, as in `50%`.
 pub(crate) fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (code, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(code, 16).ok()?);
-        bytes.extend_from_slice(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
+    let has_only_codes = decoded.len() + 2 * text.matches('%').count() == text.len();
+    has_only_codes.then(|| decoded.into_owned())
 }
 
 #[cfg(test)]

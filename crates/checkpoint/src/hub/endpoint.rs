@@ -1,8 +1,7 @@
 //! The URLs of a hub, and the check that decides which hosts receive the token.
 
-use std::fmt::Write as _;
-
 use hf_hub::Repo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ureq::http::Uri;
 
 const PUBLIC_HUB: &str = "https://huggingface.co";
@@ -83,16 +82,8 @@ pub(super) fn resolve_location(base: &str, location: &str) -> String {
 
 /// Escapes the characters of a path that are reserved in URLs.
 fn escape(text: &str) -> String {
-    let mut escaped = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~/".contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            // Writing to a string cannot fail.
-            let _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b'/');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use minijinja::Value;
 use minijinja::value::Tuple;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::args::{Arguments, bool_or, expect_str, int_or, non_none, optional_str};
 use crate::error::{Result, invalid_operation};
@@ -10,10 +11,10 @@ use crate::strings::{self, Pad, escape_html};
 use crate::value::{PyType, dict_pairs, items, length, py_type, to_str};
 use crate::{method, percent};
 
-/// The characters besides letters and digits that stay unescaped in a URL's path.
-const UNESCAPED_IN_PATH: &[u8] = b"_.-~/";
-/// The characters besides letters and digits that stay unescaped in a URL's query.
-const UNESCAPED_IN_QUERY: &[u8] = b"_.-~";
+/// The characters that `urlencode` escapes in the keys and values of a query.
+const ESCAPED_IN_QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'.').remove(b'-').remove(b'~');
+/// The characters that it escapes in a single text.
+const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED_IN_QUERY.remove(b'/');
 
 /// Applies a filter for texts that takes no arguments.
 pub(super) fn apply_without_arguments(name: &str, value: &Value) -> Result<Value> {
@@ -152,14 +153,14 @@ fn count_words(text: &str) -> usize {
 fn urlencode(value: &Value) -> Result<String> {
     let pairs = match py_type(value) {
         PyType::Dict => dict_pairs(value)?,
-        PyType::Str(text) => return Ok(percent_encode(text, UNESCAPED_IN_PATH)),
+        PyType::Str(text) => return Ok(utf8_percent_encode(text, ESCAPED_IN_PATH).to_string()),
         _ if value.try_iter().is_err() || value.is_none() => {
-            return Ok(percent_encode(&to_str(value)?, UNESCAPED_IN_PATH));
+            return Ok(utf8_percent_encode(&to_str(value)?, ESCAPED_IN_PATH).to_string());
         }
         _ => items(value)?.iter().map(query_pair).collect::<Result<_>>()?,
     };
 
-    let encode = |text: &str| percent_encode(text, UNESCAPED_IN_QUERY).replace("%20", "+");
+    let encode = |text: &str| utf8_percent_encode(text, ESCAPED_IN_QUERY).to_string().replace("%20", "+");
     let mut parameters = Vec::new();
     for (key, value) in &pairs {
         parameters.push(format!("{}={}", encode(&to_str(key)?), encode(&to_str(value)?)));
@@ -172,16 +173,4 @@ fn query_pair(pair: &Value) -> Result<(Value, Value)> {
         Ok([key, value]) => Ok((key, value)),
         Err(_) => Err(invalid_operation("urlencode wants pairs of keys and values")),
     }
-}
-
-fn percent_encode(text: &str, unescaped: &[u8]) -> String {
-    let mut out = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || unescaped.contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
 }

@@ -1,4 +1,4 @@
-//! Tests the parser of timeouts.
+//! Tests the parsers of timeouts and of percent signs.
 
 use super::*;
 
@@ -23,4 +23,12 @@ fn a_timeout_has_digits_and_a_unit() {
         assert!(parse(text).is_err(), "{text:?}");
     }
     assert_eq!(grpc_timeout(&HeaderMap::new()), Ok(None));
+}
+
+#[test]
+fn a_text_is_decoded_only_if_each_percent_sign_begins_a_code() {
+    assert_eq!(percent_decode("50%25+r%C3%A9%2f").as_deref(), Some("50%+ré/"));
+    for text in ["50%", "a%20b 50%", "%2", "%zz", "%C3"] {
+        assert_eq!(percent_decode(text), None, "{text}");
+    }
 }

@@ -42,6 +42,7 @@ impl PackedBatch {
         batch.ends.truncate(self.ends.len());
 
         let pooled = batch.pooled_segments();
+        assert_eq!(pooled.len(), pooled_rows.len(), "each pooled segment needs its second row");
         let first_added = batch.segments.len();
         for (&segment, row) in pooled.iter().zip(pooled_rows) {
             let second_row = batch.tokens.len();
@@ -53,7 +54,8 @@ impl PackedBatch {
         }
 
         for end in &mut batch.ends {
-            *end = first_added + pooled.binary_search(end).unwrap_or_default();
+            let Ok(index) = pooled.binary_search(end) else { unreachable!("each sequence ends in a pooled segment") };
+            *end = first_added + index;
         }
         batch
     }

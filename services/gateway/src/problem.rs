@@ -60,12 +60,14 @@ use crate::tokenizers::{JobError, MEMORY_LIMIT};
 
 /// The error of a call, an item or a conversation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}{message}", if path.is_empty() { String::new() } else { format!("{path}: ") })]
+#[error("{}{message}{quote}", if path.is_empty() { String::new() } else { format!("{path}: ") })]
 pub(crate) struct Problem {
     pub(crate) code: Code,
     /// The path of the invalid field, such as `messages[2].role`; empty for the whole input.
     pub(crate) path: ErrorPath,
     pub(crate) message: String,
+    /// The end of the message if that quotes a response. Only the caller may see it, and not the log or the status.
+    pub(crate) quote: String,
     /// Time after which a retry can succeed.
     pub(crate) retry_after: Option<Duration>,
 }
@@ -81,7 +83,7 @@ struct WireCodes {
 
 impl Problem {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, path: ErrorPath::default(), message: message.into(), retry_after: None }
+        Self { code, path: ErrorPath::default(), message: message.into(), quote: String::new(), retry_after: None }
     }
 
     /// Creates an error for an invalid value; `path` names the field.

@@ -195,7 +195,13 @@ fn an_unscored_response_gets_the_lowest_reward_of_its_rubric_through_every_diale
             assert_eq!(header(&head, "x-assay-substituted"), Some("1"), "{path}");
         }
         if !path.starts_with("/assay") {
-            check_refused(&up, &format!("{path}?model=unsure"), &body, 422, r#"ends with \"4\"; `?missing=NUMBER`"#);
+            check_refused(
+                &up,
+                &format!("{path}?model=unsure"),
+                &body,
+                422,
+                r#"gives it a reward; the response ends with \"4\""#,
+            );
             check_refused(&up, &format!("{path}?model={MODEL}&missing=0"), &body, 400, "rubric");
         }
 

@@ -12,8 +12,6 @@ use tokio::time::Instant;
 use crate::problem::Problem;
 use crate::runs::RunName;
 
-/// The words with which an error begins to quote a response.
-pub(super) const RESPONSE_QUOTE: &str = "the response ends with ";
 /// Time for which a refusal is shown. A later score proves nothing, because only some prompts may be refused.
 const SHOWN_TIME: Duration = Duration::from_secs(3600);
 /// Maximum number of tenants, and of runs. Without API keys, a caller may name any.
@@ -34,8 +32,7 @@ impl RefusedRollouts {
     /// Records the failure of a call if the model cannot read its conversations.
     pub(crate) fn record(&self, reward: &str, tenant: &TenantId, problem: &Problem) {
         if matches!(problem.code, Code::Template | Code::Unsupported | Code::NoEncoderInput) {
-            // a gateway keeps the text of a response only if asked to
-            let reason = problem.message.split(RESPONSE_QUOTE).next().unwrap_or_default().trim_end_matches("; ");
+            let reason = &problem.message;
             self.warn(reward, tenant, &format!("has refused a trainer's rollouts within the last hour: {reason}"));
         }
     }
@@ -109,8 +106,8 @@ mod tests {
         refusals.record("quality", &tenant, &Problem::deadline());
         assert_eq!(refusals.warnings(|_| true), []);
 
-        let message = format!("the template fails; {RESPONSE_QUOTE}\"secret\"");
-        refusals.record("quality", &tenant, &Problem::new(Code::Template, message));
+        let problem = Problem { quote: "; secret".to_owned(), ..Problem::new(Code::Template, "the template fails") };
+        refusals.record("quality", &tenant, &problem);
         let [warning] = &refusals.warnings(|name| name == "lab")[..] else { panic!("no warning") };
         assert!(warning.message.ends_with("last hour: the template fails"), "{}", warning.message);
         assert_eq!(refusals.warnings(|name| name == "other"), []);

@@ -17,7 +17,6 @@ use super::answer::{Answer, Blame, RawAnswers};
 use super::blame::fallback_reason;
 use super::input::ScoreInput;
 use super::options::CallOptions;
-use super::refused_rollouts::RESPONSE_QUOTE;
 use crate::problem::Problem;
 
 /// Maximum size of the end of a response that an error quotes.
@@ -147,7 +146,8 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
             if covered_reason(options, input, answer).is_some()
                 && let (Ok(content), Err(problem)) = (&input.content, &mut answer.result)
             {
-                problem.message += &format!("; {}{advice}", quote_response(content, index));
+                problem.message += &format!("; {advice}");
+                problem.quote = quote_response(content, index);
             }
         }
     }
@@ -170,5 +170,5 @@ fn quote_response(input: &Input, index: usize) -> String {
     };
     let Some(text) = text else { return String::new() };
     let start = text.ceil_char_boundary(text.len().saturating_sub(MAX_QUOTED_BYTES));
-    format!("{RESPONSE_QUOTE}{:?}; ", &text[start..])
+    format!("; the response ends with {:?}", &text[start..])
 }

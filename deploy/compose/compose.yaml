@@ -6,7 +6,7 @@
 # ASSAY_MODEL is the folder of a model; by default a small one with random weights.
 
 x-assay: &assay
-  image: ${ASSAY_IMAGE:-assay:0.13.0}
+  image: ${ASSAY_IMAGE:-assay:0.14.0}
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]

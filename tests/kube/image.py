@@ -48,7 +48,7 @@ def layer(programs: list[Path]) -> bytes:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("name", help="such as localhost/assay:0.13.0")
+    parser.add_argument("name", help="such as localhost/assay:0.14.0")
     parser.add_argument("programs", type=Path, nargs="+", help="the first one is the entry point")
     arguments = parser.parse_args()
 

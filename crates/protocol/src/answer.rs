@@ -24,7 +24,7 @@ pub enum Reply {
         ranks: Arc<[RankStep]>,
         /// The partial results of the ranks, in the same order.
         partials: Partials,
-        /// Number of tokens computed for it. A shared prefix counts for one of its conversations.
+        /// Number of tokens computed for it. If conversations share a prefix, only one of them counts its tokens.
         tokens: u32,
         /// Number of its tokens that came from the prefix cache.
         reused_tokens: u32,

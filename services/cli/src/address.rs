@@ -10,8 +10,11 @@ use runtime::net::host_name;
 /// Addresses that are reserved for documentation, so that the default route leads to them.
 const DISTANT_PEERS: [&str; 2] = ["203.0.113.1:9", "[2001:db8::1]:9"];
 
-/// Returns the first address that is not loopback: that which leads to one of the URLs, that of the host name, or that
-/// of the default route.
+/// Returns an address of this machine that is not loopback, if it has one. The candidates are, in this order:
+///
+/// 1. the source address of a connection to one of `peer_urls`
+/// 2. the addresses of the host name
+/// 3. the source address of the default route
 pub(crate) fn own_ip(peer_urls: &[String], is_usable: impl Fn(&IpAddr) -> bool) -> IpAddr {
     let peers = peer_urls.iter().filter_map(|url| url.rsplit("://").next());
     let candidates = peers

@@ -41,8 +41,9 @@ impl LocalBarrier {
         barrier
     }
 
-    /// Waits for the other ranks, or until `check` fails. That receives the time so far, and is also called first, so
-    /// that a rank that has given up does not arrive twice in a round.
+    /// Waits for the other ranks, or until `check` fails. `check` receives the time that this rank has waited.
+    ///
+    /// `check` also runs before the arrival is counted, so that a rank that has given up is not counted twice.
     pub(super) fn wait<E>(&self, check: impl Fn(Duration) -> Result<(), E>) -> Result<(), E> {
         check(Duration::ZERO)?;
         let arrival = self.arrivals.fetch_add(1, SeqCst) + 1;

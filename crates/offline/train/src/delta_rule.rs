@@ -87,7 +87,7 @@ impl DeltaRuleLayer {
     }
 }
 
-/// Returns vectors of the length `length`.
+/// Scales each vector so that its L2 norm is `length`.
 fn normalised(vectors: &Tensor, length: f64) -> Result<Tensor> {
     let size = vectors.dim(2)?;
     let no_weight = Tensor::zeros(size, vectors.dtype(), vectors.device())?;

@@ -4,11 +4,12 @@
 //! - A connection may hold a quarter and a stream an eighth, but always one message.
 //!
 //! Requests for memory are served in order, with these exceptions:
-//! - One that exceeds the limit of its stream or connection blocks no other.
-//! - One that exceeds the limit of its tenant blocks only later ones of this tenant. Those of less than half its size
-//!   pass it, the smallest first, as long as it would have to wait without them too.
-//! - One whose tenant holds nothing blocks all later ones. After [`MAX_BLOCKING_TIME`] small tenants may pass it.
-//! - One for a message that already holds memory comes first, because others may wait for that memory.
+//! - A request that exceeds the limit of its stream or connection blocks no other request.
+//! - A request that exceeds the limit of its tenant blocks only the later requests of this tenant. Requests of less
+//!   than half its size pass it, the smallest first, as long as it would have to wait without them too.
+//! - If a tenant holds no memory and the budget has no room for its request, that request blocks the later requests of
+//!   all tenants. After [`MAX_BLOCKING_TIME`], tenants that need only a small part of the budget may pass it.
+//! - A request for a message that already holds memory comes first, because others may wait for that memory.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};

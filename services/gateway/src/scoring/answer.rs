@@ -25,7 +25,7 @@ pub(crate) struct CallAnswers {
     /// As in [`RawAnswers`].
     pub(crate) weights: Option<Vec<Version>>,
     pub(crate) times: StageTimes,
-    /// The doubts about the reward, for the caller's log.
+    /// Warnings about the reward, for the caller's log.
     pub(crate) warnings: Vec<v1::Warning>,
 }
 

@@ -29,7 +29,8 @@ pub(super) struct ModelOptions {
     pub(super) steps: Steps,
     /// The generation to score with, whether or not it is served.
     pub(super) generation: Option<u64>,
-    /// The generation that the pin of the caller's key selects in place of the served one. The call stays in its run.
+    /// The generation that the pin of the caller's key selects in place of the served one.
+    /// Unlike a call with `generation`, a pinned call still counts in the curves of its run.
     pub(super) pinned_generation: Option<u64>,
     /// True if a call for tokens also wants the text of each.
     pub(super) wants_token_texts: bool,

@@ -126,7 +126,7 @@ impl Versions {
         }
 
         let versions = observe(&model).await.versions;
-        // only the record knows it while replicas sleep, restart, or have not begun to load it
+        // no replica reports a generation while it sleeps, restarts or has not begun to load, so ask the record too
         if !versions.contains_key(&generation)
             && self.read_record(&model).await.is_ok_and(|(_, record)| !record.expects(generation))
         {

@@ -19,7 +19,7 @@ pub(super) struct Report<'a> {
     pub(super) draft: &'a Combination,
     /// The parts that had scores.
     pub(super) fitted: &'a Combination,
-    /// Those of them that have got new numbers.
+    /// The parts of `fitted` whose scaling was calibrated, and not kept from the draft.
     pub(super) measured: &'a [RewardPart],
     pub(super) accuracy: &'a CombinedAccuracy,
 }

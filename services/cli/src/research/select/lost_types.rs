@@ -8,7 +8,7 @@ use anyhow::{Result, bail};
 use records::Row;
 use serde_json::Value;
 
-/// The contents of the strings in each column, or in each field of one.
+/// The kinds of string that were seen in each column. Each field of a nested column has its own entry.
 #[derive(Default)]
 pub(super) struct StringColumns(BTreeMap<String, Contents>);
 

@@ -64,7 +64,7 @@ pub(in crate::http) struct RowScores {
     /// One entry for each item, in order.
     items: Vec<RowResults<ConversationResult>>,
     timing: Timing,
-    /// The doubts about the reward, for the trainer's log.
+    /// Warnings about the reward, for the trainer's log.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
     /// The same, each with its kind and its subject.

@@ -240,6 +240,24 @@ def test_trl_raises_the_reward(terminal: Terminal) -> None:
     assert sum(rewards[-5:]) / 5 > max(sum(rewards[:5]) / 5 + 1, 3), rewards
 
 
+def test_trl_trains_with_the_lines_of_the_readme(terminal: Terminal) -> None:
+    pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
+    [lines] = blocks("../README.md", "python")
+    setup = """
+from datasets import Dataset
+from trl import GRPOConfig, GRPOTrainer
+policy = "HuggingFaceTB/SmolLM2-135M-Instruct"
+dataset = Dataset.from_dict({"prompt": [[{"role": "user", "content": "What is 12 - 4?"}]]})
+config = GRPOConfig(
+    "policy", max_steps=1, logging_steps=1, num_generations=4, per_device_train_batch_size=4,
+    max_completion_length=8, use_cpu=True, bf16=False, gradient_checkpointing=False, save_strategy="no",
+)
+"""
+    script = setup + re.sub(r"Skywork/[\w.-]+", "tests/golden/qwen3", lines)
+    printed = terminal.enter(shlex.join([sys.executable, "-c", script]))
+    assert "'qwen3/reward'" in printed, printed
+
+
 def test_trl_rewards_polite_replies_with_the_logits_of_transformers(terminal: Terminal) -> None:
     pytest.importorskip("trl", reason="`make test-clients` runs this with TRL")
     save_files("guide/trl.md", terminal)

@@ -86,7 +86,7 @@ def only_file(pattern: str) -> Path:
 
 
 def check_first_scores(environment: Environment) -> None:
-    """Checks that the Python lines of the README give two scores."""
+    """Checks that the Python lines of a first try give two scores."""
     output = environment.output(environment.prefix / "bin/python", "-c", FIRST_SCORES, MODEL)
     scores = [float(score) for score in output.split()]
     assert len(set(scores)) == 2, output

@@ -90,6 +90,7 @@ fn the_stored_hold_of_a_release_is_read_and_written_again() {
     check_stored_hold("0.10.0");
     check_stored_hold("0.11.0");
     check_stored_hold("0.12.0");
+    check_stored_hold("0.13.0");
 }
 
 fn check_stored_hold(version: &str) {

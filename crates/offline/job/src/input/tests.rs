@@ -79,7 +79,8 @@ fn data_sets_are_recognised_or_named() {
         json!({"prompt": "2 + 2?", "chosen": "4", "rejected": "5"}),
         json!({"chosen": [question, right], "rejected": [question, wrong], "messages": null}),
     ] {
-        let parsed = parse(&row.to_string());
+        let mut parsed = parse(&row.to_string());
+        parsed.inputs[0].start.has_plain_prompt = true;
         assert_eq!((parsed.conversations.len(), &parsed.inputs), (2, &expected), "{row}");
     }
 

@@ -42,7 +42,7 @@ fn encoders() -> Vec<(&'static str, Encoder, bool)> {
     known.chain([tekken]).collect()
 }
 
-/// Content with markers of all templates, but without a complete message, which could not be told from a real one.
+/// Content with markers of all templates, but without a whole turn or break, which could not be told from a real one.
 fn content() -> impl Strategy<Value = String> {
     let pieces = [
         "a", "ü\nb", "x y", "<|im_start|>", "<|im_end|>", "<|eot_id|>", "<|start_header_id|>", "<start_of_turn>",
@@ -52,7 +52,7 @@ fn content() -> impl Strategy<Value = String> {
         (0..24_usize).prop_map(move |number| pieces[if number < pieces.len() { number } else { number % 3 }]);
     let is_turn = |content: &String| ["[INST]", "[/INST]", "</s>"].iter().all(|marker| content.contains(marker));
     let content = proptest::collection::vec(weighted, 1..6).prop_map(|pieces| pieces.concat());
-    content.prop_filter("a whole turn", move |content| !is_turn(content))
+    content.prop_filter("a whole turn", move |content| !is_turn(content) && !content.contains("</s>[INST]"))
 }
 
 #[test]

@@ -10,7 +10,8 @@
 use std::slice;
 
 use conversation::{
-    Input, ItemError, ReadOptions, ResponseStart, drop_reasoning, strip_response_end, strip_start_tokens,
+    ALL_REASONING_TAGS, Input, ItemError, ReadOptions, ResponseStart, drop_reasoning, strip_response_end,
+    strip_start_tokens,
 };
 use jinja::is_space;
 use serde_json::{Map, Value, json};
@@ -21,9 +22,6 @@ use crate::template::ChatTemplate;
 const SYSTEM: &str = "sample-system";
 const QUESTION: &str = "sample-question";
 const ANSWER: &str = "sample-answer";
-
-const THINK_OPEN: &str = "<think>";
-const THINK_CLOSE: &str = "</think>";
 
 /// The texts that a model's chat template writes around the messages.
 #[derive(Debug, Clone)]
@@ -38,6 +36,8 @@ pub struct OwnTemplate {
     prompt_end: String,
     /// The empty block that it writes before a last answer without reasoning, as Qwen3's does.
     empty_reasoning: String,
+    /// The tags of that block.
+    reasoning_tags: [&'static str; 2],
     /// The text after the last answer. The model was trained to give its score there.
     ending: String,
     /// True if it removes the whitespace around an answer.
@@ -55,9 +55,8 @@ impl OwnTemplate {
 
         let (head, rest) = sample.split_once(QUESTION)?;
         let (between, ending) = rest.split_once(ANSWER)?;
-        // GLM's empty block is only the closing tag
-        let reasoning_start = between.find(THINK_OPEN).or(between.find(THINK_CLOSE));
-        let (header, empty_reasoning) = between.split_at(reasoning_start.unwrap_or(between.len()));
+        let (reasoning_start, reasoning_tags) = find_reasoning(between).unwrap_or((between.len(), ["", ""]));
+        let (header, empty_reasoning) = between.split_at(reasoning_start);
         let prompt_end = find_prompt_end(template, &messages[1]).filter(|end| header.starts_with(end));
         let with_bos = template.render(&messages[1..]).ok()?;
         let heads = [Some(head), with_system.split_once(SYSTEM).map(|(head, _)| head)];
@@ -67,6 +66,7 @@ impl OwnTemplate {
             header: header.to_owned(),
             prompt_end: prompt_end.as_deref().unwrap_or(header).trim_end().to_owned(),
             empty_reasoning: empty_reasoning.to_owned(),
+            reasoning_tags,
             ending: ending.trim_start_matches('\t').to_owned(),
             trims: !ending.starts_with('\t'),
         })
@@ -172,7 +172,8 @@ impl OwnTemplate {
     }
 
     fn last_turn(&self, answer: &str) -> String {
-        let has_reasoning = answer.trim_start().starts_with(THINK_OPEN) || answer.contains(THINK_CLOSE);
+        let [open, close] = self.reasoning_tags;
+        let has_reasoning = answer.trim_start().starts_with(open) || answer.contains(close);
         let (reasoning, answer) = match answer.strip_prefix(&self.empty_reasoning) {
             None if has_reasoning => ("", answer),
             after_block => (self.empty_reasoning.as_str(), after_block.unwrap_or(answer)),
@@ -181,6 +182,15 @@ impl OwnTemplate {
         let answer = if reasoning.is_empty() { answer } else { answer.trim_start_matches('\n') };
         [reasoning, if self.trims { answer.trim_matches(is_space) } else { answer }, &self.ending].concat()
     }
+}
+
+/// Returns the start and the tags of the empty reasoning that follows a header. GLM's is only the closing tag.
+fn find_reasoning(between: &str) -> Option<(usize, [&'static str; 2])> {
+    let starts = ALL_REASONING_TAGS
+        .into_iter()
+        .filter_map(|[open, close]| Some((between.find(open).or(between.find(close))?, [open, close])));
+    // gpt-oss's closing tag is its whole header
+    starts.filter(|(start, _)| *start > 0).min()
 }
 
 /// Returns the text after the question of a prompt; `None` if the template ignores `add_generation_prompt`.

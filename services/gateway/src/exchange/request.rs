@@ -250,7 +250,9 @@ impl DialectRequest {
     pub(crate) fn is_rendered(&self, prompt: &str) -> Result<bool, Problem> {
         let reward = self.reward()?;
         let own = reward.first_model().encoder.own_template();
-        Ok(is_rendered(prompt) || own.is_some_and(|own| own.begins(prompt) && own.has_rendered(prompt)))
+        // a prompt with another date does not begin as the template's
+        let has_markup = prompt.starts_with('<');
+        Ok(is_rendered(prompt) || own.is_some_and(|own| (own.begins(prompt) || has_markup) && own.has_rendered(prompt)))
     }
 
     /// Returns the timeout that the client has chosen: that of the address, or else that of a header.

@@ -155,7 +155,8 @@ pub fn stops_in_question(text: &str, format: PolicyFormat) -> bool {
 /// True if labels such as `User:` mark a question and its answer, and no special tokens do.
 pub fn has_labelled_answer(text: &str) -> bool {
     let has_labels = labelled::assistant_label(text).is_some_and(|label| text.contains(label));
-    has_labels && find_marker(strip_start_tokens(text)).is_none_or(has_end_token)
+    let turns = strip_start_tokens(text);
+    has_labels && !turns.starts_with('<') && find_marker(turns).is_none_or(has_end_token)
 }
 
 /// True if the turn before a prompt's last header lacks its end.

@@ -9,13 +9,14 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
 from served import ROOT, Assay, binary
 
-from .templates import ANSWER, HISTORY, QUESTION, SYSTEM, TOKENIZER, Rollout
+from .templates import ANSWER, HISTORY, QUESTION, SYSTEM, Rollout
 from .test_defaults import HTTP, outcomes
 from .test_policies import TEMPLATES
 
@@ -27,12 +28,16 @@ def of_llama_factory() -> Iterator[tuple[str, Rollout]]:
     importlib.import_module("transformers.video_utils")
     sys.modules["torchaudio"] = MagicMock(__spec__=sys.__spec__)
     answer = {"role": "assistant", "content": ANSWER}
+    # each text is its own id, because no one vocabulary has the tokens of all templates
+    tokenizer = SimpleNamespace(
+        encode=lambda text, **_: [text], convert_tokens_to_ids=str, bos_token_id="<s>", eos_token_id="</s>"
+    )
 
     for name, template in importlib.import_module("llamafactory.data.template").TEMPLATES.items():
-        end = template.stop_words[0] if template.replace_eos else TOKENIZER.eos_token
+        end = template.stop_words[0] if template.replace_eos else tokenizer.eos_token_id
         for system, turns in [([], [QUESTION]), ([SYSTEM], [QUESTION]), ([], [*HISTORY, QUESTION])]:
-            ids, _ = template.encode_oneturn(TOKENIZER, [*turns, answer], system[0]["content"] if system else None)
-            yield name, Rollout(TOKENIZER.decode(ids), ANSWER + end, [*system, *turns, answer])
+            ids, _ = template.encode_oneturn(tokenizer, [*turns, answer], system[0]["content"] if system else None)
+            yield name, Rollout("".join(ids), ANSWER + end, [*system, *turns, answer])
 
 
 @pytest.mark.parametrize("model", ["gemma2-v5", "qwen3", "llama-sharded"])

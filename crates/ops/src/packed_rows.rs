@@ -7,8 +7,8 @@ use rayon::iter::Either;
 use rayon::prelude::*;
 
 use crate::bf16::{Bf16Rows, Panel, SIDE};
-use crate::matmul::pack_strip;
 use crate::matrix::Matrix;
+use crate::row_strips::pack_strip;
 use crate::tile::STRIP_ROWS;
 
 /// Input of a matmul. It has a buffer for each layout, so that a change of the layout allocates nothing.

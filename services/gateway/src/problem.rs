@@ -67,7 +67,7 @@ pub(crate) struct Problem {
     pub(crate) path: ErrorPath,
     pub(crate) message: String,
     /// The end of the message if that quotes a response. Only the caller may see it, and not the log or the status.
-    pub(crate) quote: String,
+    pub(crate) quote: Box<str>,
     /// Time after which a retry can succeed.
     pub(crate) retry_after: Option<Duration>,
 }
@@ -83,7 +83,7 @@ struct WireCodes {
 
 impl Problem {
     pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, path: ErrorPath::default(), message: message.into(), quote: String::new(), retry_after: None }
+        Self { code, path: ErrorPath::default(), message: message.into(), quote: Box::default(), retry_after: None }
     }
 
     /// Creates an error for an invalid value; `path` names the field.

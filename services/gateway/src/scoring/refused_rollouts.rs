@@ -106,7 +106,7 @@ mod tests {
         refusals.record("quality", &tenant, &Problem::deadline());
         assert_eq!(refusals.warnings(|_| true), []);
 
-        let problem = Problem { quote: "; secret".to_owned(), ..Problem::new(Code::Template, "the template fails") };
+        let problem = Problem { quote: "; secret".into(), ..Problem::new(Code::Template, "the template fails") };
         refusals.record("quality", &tenant, &problem);
         let [warning] = &refusals.warnings(|name| name == "lab")[..] else { panic!("no warning") };
         assert!(warning.message.ends_with("last hour: the template fails"), "{}", warning.message);

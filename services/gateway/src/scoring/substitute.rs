@@ -147,7 +147,7 @@ pub(crate) fn advise_substitutes(options: &CallOptions, inputs: &[ScoreInput], a
                 && let (Ok(content), Err(problem)) = (&input.content, &mut answer.result)
             {
                 problem.message += &format!("; {advice}");
-                problem.quote = quote_response(content, index);
+                problem.quote = quote_response(content, index).into();
             }
         }
     }

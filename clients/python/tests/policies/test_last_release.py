@@ -62,7 +62,7 @@ def test_no_rollout_loses_the_score_of_its_messages(model: str, tmp_path: Path) 
                 if before == expected != now:
                     lost.append((name, rollout, now))
 
-    print(f"\n{model}: of {counts.total()} calls, {counts[True, True]} stay right and {counts[False, True]} become right")
+    print(f"\n{model}, {counts.total()} calls: {counts[True, True]} stay right, {counts[False, True]} become right")
     assert counts[True, True] > 0
     assert lost == []
 
@@ -70,4 +70,5 @@ def test_no_rollout_loses_the_score_of_its_messages(model: str, tmp_path: Path) 
 def score_of_messages(assay: Assay, rollout: Rollout) -> float | None:
     """Returns None if the model's template refuses them."""
     answer = HTTP.post(f"{assay.url}/assay/v1/score", json={"items": [{"messages": rollout.messages}]})
-    return answer.json()["items"][0]["results"][0].get("score")
+    score: float | None = answer.json()["items"][0]["results"][0].get("score")
+    return score

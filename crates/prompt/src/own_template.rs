@@ -113,8 +113,9 @@ impl OwnTemplate {
 
         // gpt-oss reasons in a message of its own, before the header of its answer
         let Some(answer_start) = written.find(self.bare_header()) else {
-            let text = [earlier, &written, &self.ending].concat();
-            return Ok(Input { start: ResponseStart { lacks_answer: true, ..start }, ..Input::text(text) });
+            // like a cut prompt, so that a run of only such texts gets a warning
+            let start = ResponseStart { lacks_answer: true, is_completed: false, ..start };
+            return Ok(Input { start, ..Input::text([earlier, &written, &self.ending].concat()) });
         };
         let text = [earlier, &written[if options.drops_reasoning { answer_start } else { 0 }..]].concat();
 

@@ -243,6 +243,10 @@ fn an_own_prompt_may_stop_before_the_header_of_the_answer() {
     assert_eq!(rewards(&up, "", prompt, reasoned), rewards(&up, "template=given", prompt, reasoned));
     assert_eq!(rewards(&up, "reasoning=drop", prompt, reasoned), of_messages(&up, "It is 8."));
     assert_eq!(rewards(&up, "missing=-50", prompt, "<|thought|>Hm, so"), [-50.0; 3]);
+
+    let unanswered = json!({"messages": vec![format!("{prompt}8"); 32]});
+    let (head, _) = post_with_head(&up.endpoint, "/v1/score/evaluation?missing=-50&reasoning=drop", &unanswered);
+    assert!(head.contains("have no header of the assistant"), "{head}");
 }
 
 #[test]

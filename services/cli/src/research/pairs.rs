@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::Result;
-use conversation::GuessLog;
+use conversation::{Guess, GuessLog};
 use prompt::{Encoded, Encoder, Options};
 use records::{BadRow, BadRows, Columns, Comparison, Row, Unparsed};
 
@@ -32,7 +32,8 @@ impl PairEncoder {
         };
 
         (unread | chosen.unread | rejected.unread).warn_once();
-        guess_log.warn(chosen.guesses | rejected.guesses);
+        // this training has the template, whatever an earlier one had
+        guess_log.warn((chosen.guesses | rejected.guesses) - Guess::AddedTemplate.into());
         Ok([chosen, rejected])
     }
 }

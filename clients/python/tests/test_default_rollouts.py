@@ -152,8 +152,11 @@ class Routes:
 
 
 def setting_in(error: str) -> str:
-    [setting] = re.findall(r"set (system_message)|name the (policy)", error)
-    return "".join(setting)
+    """Returns the setting that an error advises. The one for a system prompt names the policy too."""
+    if "set system_message" in error:
+        return "system_message"
+    assert "name the policy" in error or "add policy_format=plain" in error, error
+    return "policy"
 
 
 @pytest.fixture(params=REWARD_MODELS)

@@ -154,9 +154,11 @@ pub fn stops_in_question(text: &str, format: PolicyFormat) -> bool {
 
 /// True if labels such as `User:` mark a question and its answer, and no special tokens do.
 pub fn has_labelled_answer(text: &str) -> bool {
-    let has_labels = labelled::assistant_label(text).is_some_and(|label| text.contains(label));
     let turns = strip_start_tokens(text);
-    has_labels && !turns.starts_with('<') && find_marker(turns).is_none_or(has_end_token)
+    // first, so that a prompt of a chat template is not searched for each label
+    !turns.starts_with('<')
+        && labelled::assistant_label(text).is_some_and(|label| text.contains(label))
+        && find_marker(turns).is_none_or(has_end_token)
 }
 
 /// True if the turn before a prompt's last header lacks its end.

@@ -124,8 +124,8 @@ fn split_after_header(text: &str, format: PolicyFormat) -> Result<SplitText<'_>,
     let template = match format.template {
         Some(declared) => declared,
         None if find_plain_template(strip_start_tokens(text)).is_some() => PolicyTemplate::Plain,
-        None if find_template(text).is_none() && starts_with_label(strip_start_tokens(text)) => PolicyTemplate::Plain,
         None => find_template(text)
+            .or_else(|| starts_with_label(strip_start_tokens(text)).then_some(PolicyTemplate::Plain))
             .ok_or("it does not start like any known chat template: name the policy, or use template=given")?,
     };
     let header = match template {
